@@ -3,9 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use http_body_util::Full;
-use hyper::{Method, header};
-use quire_base::http::{Url, read_bearer_token};
+use quire_base::http::{self, Method, Url, header, read_bearer_token};
 use quire_base::tasks::blocking;
 use quire_base::tls::client_config;
 use serde_json::Value;
@@ -54,18 +52,18 @@ impl ApiServer {
         let token = self.account_dir.join("token");
         let tls = blocking(move || client_config(Some(&authority.to_string_lossy()), "ca.crt", None)).await?;
         let request = url
-            .build_request(method.clone())
+            .request(method.clone(), Some(&tls), WAIT_MAX)
             .header(header::AUTHORIZATION, blocking(move || read_bearer_token(&token)).await?)
             .header(header::ACCEPT, "application/json")
             .header(header::CONTENT_TYPE, "application/merge-patch+json")
-            .body(Full::from(body))
-            .map_err(|error| failed(&error))?;
-        let response = url
-            .send(Some(tls), request, RESPONSE_BYTES_MAX, WAIT_MAX)
-            .await
-            .map_err(|error| failed(&error))?;
-        match response.status {
-            200 => serde_json::from_slice(&response.body).map_err(|error| failed(&error)),
+            .body(body);
+        let response = http::send(request).await.map_err(|error| failed(&error))?;
+        match response.status().as_u16() {
+            200 => {
+                let body =
+                    http::read_body(response, RESPONSE_BYTES_MAX).await.map_err(|error| failed(&error))?;
+                serde_json::from_slice(&body).map_err(|error| failed(&error))
+            }
             403 => Err(failed(&"the pod's service account lacks this permission")),
             404 => Err(failed(&"the object does not exist")),
             status => Err(failed(&format!("HTTP status {status}"))),

@@ -399,7 +399,7 @@ mod tests {
                 Profile::new("localhost").authority_pem(&certificate).identity_pem(&certificate, ""),
                 "come together",
             ),
-            (whole.clone().identity_pem(&certificate, "no PEM"), "the key is damaged"),
+            (whole.clone().identity_pem(&certificate, "no PEM"), "the key holds no private key"),
         ];
         for (profile, part) in cases {
             let error = tls_config(&profile, None).expect_err(part).to_string();

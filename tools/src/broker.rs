@@ -1,13 +1,14 @@
 //! `quire broker`: runs a production broker.
 
 use std::convert::Infallible;
-use std::io::{IsTerminal, Read};
+use std::io::IsTerminal;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
 use quire_admin::cluster;
+use quire_base::whole_file;
 use quire_broker::config::{FirstStart, HostPort, listen_address};
 use quire_broker::{Broker, ClientAddresses, Config, InvalidToken, JoinToken, StartProgress};
 use quire_client::Profile;
@@ -26,8 +27,6 @@ use crate::secret_file;
 
 /// The file in a data directory with the token for the second broker of a cluster.
 const JOIN_TOKEN_FILE: &str = "join-token";
-/// The most bytes read from a token or secret file.
-const TOKEN_BYTES_MAX: u64 = 4096;
 
 /// Run a broker: a cluster of one, or one of several.
 #[derive(Debug, Args)]
@@ -142,7 +141,7 @@ impl BrokerArgs {
                 Err(Failure::usage("the file given to --secret-file does not exist")
                     .hint("it takes a path; pass the secret itself in QUIRE_JOIN_SECRET"))
             }
-            Some(file) => read_secret(file),
+            Some(file) => read_members_secret(file),
             None => std::env::var("QUIRE_JOIN_SECRET").map_err(|_| {
                 Failure::usage("--members needs a secret: --secret-file FILE or QUIRE_JOIN_SECRET")
                     .hint("make one for all brokers: openssl rand -hex 32")
@@ -172,15 +171,12 @@ fn read_token(file: &Path) -> Result<String, Failure> {
     if !file.exists() && file.to_string_lossy().parse::<JoinToken>() != Err(InvalidToken::Other) {
         return Err(Failure::usage("--token-file takes a file, and got a token").hint("use --token"));
     }
-    read_secret(file)
+    whole_file::read_secret(file).map_err(|error| Failure::file(file, &error))
 }
 
-pub(crate) fn read_secret(file: &Path) -> Result<String, Failure> {
-    let mut text = String::new();
-    let read =
-        std::fs::File::open(file).and_then(|open| open.take(TOKEN_BYTES_MAX).read_to_string(&mut text));
-    read.map_err(|error| Failure::file(file, &error))?;
-    Ok(text.trim_start_matches('\u{feff}').to_owned())
+/// This secret may have several lines, as `openssl rand -base64 64` prints them.
+pub(crate) fn read_members_secret(file: &Path) -> Result<String, Failure> {
+    whole_file::read_text(file, limits::CONFIG_FILE_BYTES_MAX).map_err(|error| Failure::file(file, &error))
 }
 
 /// Runs the broker until SIGTERM or Ctrl-C, then drains it.

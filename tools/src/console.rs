@@ -151,7 +151,10 @@ fn load_without_credentials(choice: &ClusterChoice, authority: Option<&Path>) ->
         .broker_address
         .as_ref()
         .ok_or_else(|| Failure::usage("--authority needs --broker HOST:PORT"))?;
-    let profile = choice.with_transport(Profile::new(address).authority_pem(read_pem(file)?));
+    let certificates = read_pem(file, quire_base::tls::read_certificates)?;
+    let authority: String =
+        certificates.iter().map(|der| quire_protocol::pem::encode("CERTIFICATE", der)).collect();
+    let profile = choice.with_transport(Profile::new(address).authority_pem(authority));
     profile.check().map_err(|error| match error {
         ProfileError::Invalid { why, .. } => Failure::usage(format!("cannot use {}: {why}", file.display()))
             .hint(format!(

@@ -35,7 +35,7 @@ pub struct HealthArgs {
 pub async fn run(args: &HealthArgs) -> Result<Exit, Failure> {
     let admin = connect_address(args.admin);
     match get(admin, "/readyz", RESPONSE_TIME_MAX).await {
-        Ok(response) => check(admin, response.status().as_u16(), response.body())?,
+        Ok(response) => check(admin, response.status, &response.body)?,
         Err(error) if error.kind() == io::ErrorKind::InvalidData => return Err(not_a_broker_failure(admin)),
         Err(error) => {
             let what = format!("no answer from http://{admin}: {}", describe_io(&error));

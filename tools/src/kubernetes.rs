@@ -12,7 +12,7 @@ use quire_command::failure::{Exit, Failure};
 use quire_command::{connect, output, time};
 use serde_json::{Value, json};
 
-use crate::broker::read_secret;
+use crate::broker::read_members_secret;
 
 /// Longer than `limits::JOIN_INTERVAL`, so that the retries leave room for brokers that join.
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
@@ -166,7 +166,7 @@ fn check_rollout(stateful_set: &Value) -> Result<(), String> {
 }
 
 async fn write_profile(args: &ProfileArgs) -> Result<(), Failure> {
-    let secret = read_secret(&args.secret_file)?;
+    let secret = read_members_secret(&args.secret_file)?;
     let mut members = args.members.iter().cycle();
     let signed = retry(args.wait, async || {
         request_administrator(members.next().expect("clap requires a member"), &secret).await

@@ -39,7 +39,7 @@ pub fn detect_dead_peer(stream: &TcpStream) {
 }
 
 /// Returns the first attempt that succeeds. Earlier attempts continue beside later ones, because they may only be slow.
-pub(super) async fn race_addresses<T, F: Future<Output = io::Result<T>>>(
+async fn race_addresses<T, F: Future<Output = io::Result<T>>>(
     addresses: Vec<SocketAddr>,
     attempt: impl Fn(SocketAddr) -> F,
 ) -> io::Result<T> {
@@ -50,17 +50,16 @@ pub(super) async fn race_addresses<T, F: Future<Output = io::Result<T>>>(
         running.extend(waiting.next().map(&attempt));
         match timeout(NEXT_ADDRESS_DELAY, running.next()).await {
             Ok(Some(Ok(connected))) => return Ok(connected),
-            // An unreachable address must not hide the TLS error of another.
-            Ok(Some(Err(error))) if failure.kind() != io::ErrorKind::InvalidData => failure = error,
+            Ok(Some(Err(error))) => failure = error,
             Ok(None) => return Err(failure),
-            _ => {}
+            Err(_) => {}
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::io::ErrorKind::{ConnectionRefused, InvalidData, Other};
+    use std::io::ErrorKind::{ConnectionRefused, Other};
 
     use tokio::time::{Instant, sleep};
 
@@ -84,7 +83,7 @@ mod tests {
         let refused = (1, Some(ConnectionRefused));
         assert_eq!(race(&[dead, refused, dead, (10, None)]).await, (Ok(3), 511));
         assert_eq!(race(&[(4000, None), dead, refused]).await, (Ok(0), 4000));
-        assert_eq!(race(&[refused, (1, Some(InvalidData)), refused]).await, (Err(InvalidData), 3));
+        assert_eq!(race(&[refused, refused]).await, (Err(ConnectionRefused), 2));
         assert_eq!(race(&[]).await, (Err(Other), 0));
     }
 

@@ -1,14 +1,23 @@
 //! TLS for connections to outside services, such as a trace collector, whose certificates are not from the cluster's authority.
+//! This module also reads the PEM files that a user names. No error quotes such a file, because any of them may hold a key.
 
+use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use quire_protocol::limits;
+use quire_protocol::pem::{self, PemError};
+use quire_protocol::{limits, text};
 pub use rustls::ClientConfig;
-use rustls::RootCertStore;
+use rustls::client::WantsClientCert;
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
-use rustls_pki_types::pem::PemObject;
+use rustls::{ConfigBuilder, RootCertStore};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
+
+use crate::whole_file;
+
+const CONVERSIONS: &str = "convert DER with 'openssl x509 -inform DER -in FILE' (a key with 'openssl pkey -in FILE'), \
+    PKCS #12 (PFX) with 'openssl pkcs12 -in FILE -nodes', PKCS #7 with 'openssl pkcs7 -print_certs -in FILE', \
+    and a Java key store first to PKCS #12 with 'keytool -importkeystore -srckeystore FILE -destkeystore NEW.p12'";
 
 /// Trusts the authorities in a file, or else the system's. `option` is the setting for that file.
 /// `identity` names the files of a certificate and its key. Blocking.
@@ -17,25 +26,32 @@ pub fn client_config(
     option: &str,
     identity: Option<(String, String)>,
 ) -> Result<Arc<ClientConfig>, String> {
+    let certificates = |path: &str| {
+        read_certificates(Path::new(path)).map_err(|error| format!("cannot use {path}: {error}"))
+    };
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(match authority {
-        Some(path) => read_certificates(path)?,
+        Some(path) => certificates(path)?,
         None => system_roots(),
     });
     if roots.is_empty() {
         return Err(match authority {
-            Some(path) => format!("{path} holds no certificate"),
+            Some(path) => format!("{path} holds no usable certificate"),
             None => format!("this system has no trusted authorities: set {option}"),
         });
     }
-    let builder = ClientConfig::builder_with_provider(provider())
+    let builder = trusting(roots);
+    let Some((certificate, key)) = identity else { return Ok(Arc::new(builder.with_no_client_auth())) };
+    let secret = read_key(Path::new(&key)).map_err(|error| format!("cannot use {key}: {error}"))?;
+    let config = builder.with_client_auth_cert(certificates(&certificate)?, secret);
+    config.map(Arc::new).map_err(|error| format!("cannot use {certificate} with {key}: {error}"))
+}
+
+pub(crate) fn trusting(roots: RootCertStore) -> ConfigBuilder<ClientConfig, WantsClientCert> {
+    ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
         .expect("there are suites for both versions")
-        .with_root_certificates(roots);
-    let Some((certificate, key)) = identity else { return Ok(Arc::new(builder.with_no_client_auth())) };
-    let secret = PrivateKeyDer::from_pem_slice(&read(&key)?).map_err(|_| not_pem_error(&key))?;
-    let config = builder.with_client_auth_cert(read_certificates(&certificate)?, secret);
-    config.map(Arc::new).map_err(|error| format!("cannot use {certificate} with {key}: {error}"))
+        .with_root_certificates(roots)
 }
 
 /// Loads the roots in `SSL_CERT_FILE` or the system's bundle, or else those of the platform's store. Blocking.
@@ -57,18 +73,22 @@ pub fn provider() -> Arc<CryptoProvider> {
     Arc::new(provider)
 }
 
-fn read_certificates(path: &str) -> Result<Vec<CertificateDer<'static>>, String> {
-    CertificateDer::pem_slice_iter(&read(path)?).collect::<Result<_, _>>().map_err(|_| not_pem_error(path))
+/// Reads at least one certificate from a PEM file. Blocking.
+pub fn read_certificates(path: &Path) -> io::Result<Vec<CertificateDer<'static>>> {
+    read_pem(path, pem::parse_certificates)
 }
 
-fn read(path: &str) -> Result<Vec<u8>, String> {
-    crate::whole_file::read(Path::new(path), limits::PEM_FILE_BYTES_MAX)
-        // The parser would skip a first section behind a byte-order mark.
-        .map(|bytes| bytes.strip_prefix("\u{feff}".as_bytes()).map(<[u8]>::to_vec).unwrap_or(bytes))
-        .map_err(|error| format!("cannot read {path}: {error}"))
+/// Reads the first private key from a PEM file. Blocking.
+pub fn read_key(path: &Path) -> io::Result<PrivateKeyDer<'static>> {
+    read_pem(path, pem::parse_key)
 }
 
-/// Returns an error text that quotes nothing from the file, because the file may hold a key.
-fn not_pem_error(path: &str) -> String {
-    format!("{path} is not the expected PEM file")
+fn read_pem<T>(path: &Path, parse: fn(&str) -> Result<T, PemError>) -> io::Result<T> {
+    parse(&text::decode_lossy(&whole_file::read(path, limits::PEM_FILE_BYTES_MAX)?)).map_err(|error| {
+        let why = match error {
+            PemError::NoCertificate | PemError::NoKey => format!("it {error}; {CONVERSIONS}"),
+            _ => format!("it {error}"),
+        };
+        io::Error::new(io::ErrorKind::InvalidData, why)
+    })
 }

@@ -10,13 +10,11 @@ use quire_archive::{
 };
 use quire_base::home::from_home;
 use quire_base::http::Url;
-use quire_base::tls::system_roots;
+use quire_base::tls::{read_certificates, system_roots};
 use quire_base::whole_file;
-use quire_protocol::limits;
 use quire_storage::disk::OsDisk;
 use rustls::RootCertStore;
 use rustls_pki_types::CertificateDer;
-use rustls_pki_types::pem::PemObject;
 use serde::{Deserialize, Serialize};
 
 use super::external::parse_file_option;
@@ -173,16 +171,10 @@ impl ArchiveConfig {
         let (secret, session_token) = match &self.secret_access_key_file {
             Some(file) => {
                 // The message omits the path, because a secret key that was put there by mistake looks like one.
-                let text = read_without_bom(file).map_err(|error| {
-                    format!("cannot read the file in archive.secret_access_key_file: {error}")
+                let secret = whole_file::read_secret(file).map_err(|error| {
+                    format!("cannot use the file in archive.secret_access_key_file: {error}")
                 })?;
-                let secret = non_empty(&text).filter(|secret| !secret.contains(char::is_control));
-                (
-                    secret.ok_or(
-                        "the file in archive.secret_access_key_file must hold only the key, on one line",
-                    )?,
-                    None,
-                )
+                (secret.trim().to_owned(), None)
             }
             None => {
                 let missing = "the archive has no secret key: set archive.secret_access_key_file or AWS_SECRET_ACCESS_KEY";
@@ -202,11 +194,11 @@ impl ArchiveConfig {
             |der: CertificateDer<'_>| RootCertStore::empty().add(der.clone()).is_ok().then(|| der.to_vec());
         let mut found = Vec::new();
         if let Some(file) = &self.ca_file {
-            let pem = read_without_bom(file)
-                .map_err(|error| format!("cannot read archive.ca_file {}: {error}", file.display()))?;
-            found.extend(CertificateDer::pem_slice_iter(pem.as_bytes()).flatten().filter_map(usable));
+            let certificates = read_certificates(file)
+                .map_err(|error| format!("cannot use archive.ca_file {}: {error}", file.display()))?;
+            found.extend(certificates.into_iter().filter_map(usable));
             if found.is_empty() {
-                return Err(format!("archive.ca_file {} has no certificate in PEM form", file.display()));
+                return Err(format!("archive.ca_file {} holds no usable certificate", file.display()));
             }
         }
         // The service that issues a role's keys has a public certificate.
@@ -312,12 +304,8 @@ fn non_empty(text: &str) -> Option<String> {
     Some(text.trim().to_owned()).filter(|text| !text.is_empty())
 }
 
-fn read_without_bom(file: &Path) -> std::io::Result<String> {
-    Ok(whole_file::read_text(file, limits::PEM_FILE_BYTES_MAX)?.replace('\u{feff}', ""))
-}
-
 fn is_endpoint(text: &str) -> bool {
-    Url::parse(text).is_some() && !text.contains(['?', '#'])
+    Url::parse(text).is_some() && text.is_ascii() && !text.contains(['?', '#'])
 }
 
 /// Hides a URL that may contain a login.
@@ -376,7 +364,7 @@ mod tests {
             ("endpoint = 's3.example.com:9000'", "https://HOST"),
             ("endpoint = 'https://id:hunter2@s3.example.com'", "without a login"),
             ("secret_access_key = 'hunter2'", "archive.secret_access_key_file"),
-            ("access_key_id = 'id'\nsecret_access_key_file = 'hunter2'", "cannot read the file"),
+            ("access_key_id = 'id'\nsecret_access_key_file = 'hunter2'", "cannot use the file"),
             ("credentials = 'hunter2'", "for an access key"),
             ("access_key_id = 'id'", "no secret key"),
             ("", "no credentials"),
@@ -402,9 +390,15 @@ mod tests {
         ];
         assert_eq!(resolve("", &variables).unwrap(), "http://a.example.com north ann one Some(\"t\")");
         let file = tempfile::NamedTempFile::new().unwrap();
-        std::fs::write(&file, "\u{feff}two\r\n").unwrap();
         let keys = format!("access_key_id = 'bob'\nsecret_access_key_file = {:?}", file.path());
         let section = format!("endpoint = 'http://b.example.com'\nregion = 'south'\n{keys}");
-        assert_eq!(resolve(&section, &variables).unwrap(), "http://b.example.com south bob two None");
+        for (variant, secret) in quire_test_support::saved_variants("two") {
+            std::fs::write(&file, secret).unwrap();
+            assert_eq!(
+                resolve(&section, &variables).unwrap(),
+                "http://b.example.com south bob two None",
+                "{variant}"
+            );
+        }
     }
 }

@@ -115,7 +115,7 @@ impl OAuth {
 fn parse_key_source(given: &str) -> Result<KeySource, ConfigError> {
     let source = match given.strip_prefix("file://").or((!given.contains("://")).then_some(given)) {
         Some(path) => parse_file_option("oauth.jwks", path)?.map(KeySource::File),
-        None => Url::parse(given).filter(|url| url.is_secure || url.is_loopback()).map(KeySource::Url),
+        None => Url::parse(given).filter(|url| url.is_secure() || url.is_loopback()).map(KeySource::Url),
     };
     let shown = if given.is_empty() { "" } else { "..." };
     source.ok_or_else(|| {

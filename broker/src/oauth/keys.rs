@@ -52,7 +52,6 @@ pub(super) struct UnusableKey {
 impl KeySet {
     /// Returns `None` if `json` is not a key set. Keys for encryption are skipped, because many providers publish one.
     pub(super) fn parse(json: &[u8]) -> Option<KeySet> {
-        let json = json.strip_prefix("\u{feff}".as_bytes()).unwrap_or(json);
         let (document, mut keys) = (serde_json::from_slice::<Value>(json).ok()?, KeySet::default());
         for (jwk, number) in document["keys"].as_array()?.iter().zip(1..) {
             if text(jwk, "use") == Some("enc") {

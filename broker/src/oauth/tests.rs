@@ -199,7 +199,7 @@ fn every_spelling_of_a_key_verifies() -> Result<(), aws_lc_rs::error::Unspecifie
                 json!({"kty": "RSA", "alg": "RSA", "n": spell(&modulus), "e": spell(&[1, 0, 1])}),
                 json!({"kty": "EC", "crv": "P-256", "x": spell(x), "y": spell(y)}),
             ];
-            let listed = format!("\u{feff}{}", json!({"keys": keys.map(|key| changed(key, &fields))}));
+            let listed = json!({"keys": keys.map(|key| changed(key, &fields))}).to_string();
             let keys = KeySet::parse(listed.as_bytes()).expect("a key set");
             assert!(tokens.iter().all(|token| keys.verify(token, &config(), NOW).is_ok()), "{listed}");
         }
@@ -296,8 +296,9 @@ async fn each_load_sends_the_current_bearer_token() -> std::io::Result<()> {
     let file = tempfile::NamedTempFile::new()?;
     let jwks = KeySource::Url(Url::parse(&format!("http://{}", listener.local_addr()?)).expect("a URL"));
     let config = OAuthConfig { jwks, jwks_token_file: Some(file.path().into()), ..config() };
-    for token in ["first", "second"] {
-        std::fs::write(&file, format!("{token}\n"))?;
+    let variants = |token| quire_test_support::saved_variants(token).map(|(_, saved)| (token, saved));
+    for (token, saved) in ["first", "second"].into_iter().flat_map(variants) {
+        std::fs::write(&file, saved)?;
         let issuer = async {
             let mut lines = BufReader::new(listener.accept().await?.0).lines();
             let mut status = 401;
@@ -313,11 +314,9 @@ async fn each_load_sends_the_current_bearer_token() -> std::io::Result<()> {
         served?;
         assert_eq!(keys.map(|keys| keys.count()), Ok(1));
     }
-    for contents in ["", "secret\nsecret"] {
+    for (contents, cause) in [("", "is empty"), ("secret\nsecret", "one line")] {
         std::fs::write(&file, contents)?;
-        assert!(
-            source::load(&config).await.is_err_and(|why| why.contains("one line") && !why.contains("secret"))
-        );
+        assert!(source::load(&config).await.is_err_and(|why| why.contains(cause) && !why.contains("secret")));
     }
     Ok(())
 }

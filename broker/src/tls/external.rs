@@ -1,21 +1,21 @@
 //! Certificates from an external authority, such as a company's, in files that the operator maintains.
 
+use std::io;
 use std::net::IpAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use quire_protocol::{Timestamp, command};
+use quire_base::tls::{read_certificates, read_key};
+use quire_protocol::{Timestamp, command, pem};
 use rustls::client::verify_server_name;
 use rustls::server::ParsedCertificate;
 use rustls::sign::CertifiedKey;
-use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, ServerName};
 
 use super::certificates::CertificatesError;
 use super::issuers::{Issuers, provider};
 use super::mapping_rules::MappingRules;
 use super::parsed::CertificateInfo;
-use super::pem_files::{read_certificates, read_key, unusable_file_error};
 use super::roots::Bundle;
 
 /// The files of an external certificate authority. They are reloaded when they change.
@@ -69,11 +69,8 @@ impl External {
             external.mapping_rules = Some(files.principal_mapping_rules.parse().map_err(invalid)?);
         }
         if let Some((certificate, key)) = &files.identity {
-            let blocks = read_certificates(certificate)?;
-            let chain: Result<Vec<_>, _> =
-                blocks.iter().map(|pem| CertificateDer::from_pem_slice(pem.as_bytes())).collect();
-            let mut chain =
-                chain.map_err(|_| unusable_file_error(certificate, "a certificate in it is damaged"))?;
+            let mut chain = read_file(certificate, read_certificates)?;
+            external.issuers_pem = to_pem(&chain[1..]);
             if ParsedCertificate::try_from(&chain[0]).is_err() {
                 let why = "its first certificate is damaged, has X.509 version 1, or has a critical extension that Quire does not \
                            evaluate: reissue it with a subjectAltName, and no other critical extensions than its key usages";
@@ -83,16 +80,15 @@ impl External {
             chain.retain(|der| !next_roots.contains(der));
             external.next_roots_pem = next_roots.to_pem();
 
-            let certified = CertifiedKey::from_der(chain, read_key(key)?, &provider());
+            let certified = CertifiedKey::from_der(chain, read_file(key, read_key)?, &provider());
             let why = format!(
                 "it is not the key of the first certificate in {}, or of a kind that TLS cannot use",
                 certificate.display()
             );
             external.identity = Some(Arc::new(certified.map_err(|_| unusable_file_error(key, &why))?));
-            external.issuers_pem = blocks[1..].concat();
         }
         if let Some(path) = &files.client_authorities {
-            let issuers = Issuers::new(&read_certificates(path)?.concat());
+            let issuers = Issuers::new(&to_pem(&read_file(path, read_certificates)?));
             external.client_issuers =
                 Some(issuers.map_err(|_| unusable_file_error(path, "a certificate in it is damaged"))?);
         }
@@ -202,4 +198,20 @@ fn has_all_addresses(named: &[String], own: &[String]) -> bool {
     let [named, own] =
         [named, own].map(|hosts| Vec::from_iter(hosts.iter().filter_map(|host| host.parse::<IpAddr>().ok())));
     !named.is_empty() && own.iter().all(|address| address.is_loopback() || named.contains(address))
+}
+
+/// The broker reads the files again to notice a renewal, and a pipe would block that.
+fn read_file<T>(path: &Path, read: fn(&Path) -> io::Result<T>) -> Result<T, CertificatesError> {
+    if path.exists() && !path.is_file() {
+        return Err(unusable_file_error(path, "it is not a regular file"));
+    }
+    read(path).map_err(|source| CertificatesError::File { path: path.to_owned(), source })
+}
+
+fn unusable_file_error(path: &Path, why: &str) -> CertificatesError {
+    CertificatesError::File { path: path.to_owned(), source: io::Error::new(io::ErrorKind::InvalidData, why) }
+}
+
+fn to_pem(certificates: &[CertificateDer<'_>]) -> String {
+    certificates.iter().map(|der| pem::encode("CERTIFICATE", der)).collect()
 }

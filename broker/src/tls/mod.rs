@@ -12,7 +12,6 @@ pub(crate) mod mapping_rules;
 pub(crate) mod member;
 pub(crate) mod parsed;
 pub(crate) mod peers;
-mod pem_files;
 pub(crate) mod refusals;
 pub(crate) mod renewal;
 pub(crate) mod renewing;

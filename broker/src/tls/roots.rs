@@ -3,9 +3,8 @@
 //!
 //! Certificates are matched by names and key identifiers. Signatures are left to the client that verifies the chain.
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
 use quire_base::tls::system_roots;
+use quire_protocol::pem;
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 use x509_parser::extensions::ParsedExtension;
@@ -133,8 +132,7 @@ impl ParsedCert {
     }
 
     fn pem(&self) -> String {
-        let lines: String = self.der.chunks(48).map(|line| STANDARD.encode(line) + "\n").collect();
-        format!("-----BEGIN CERTIFICATE-----\n{lines}-----END CERTIFICATE-----\n")
+        pem::encode("CERTIFICATE", &self.der)
     }
 }
 

@@ -67,7 +67,7 @@ impl Exporter {
         for (key, value) in defaults.iter().chain(&[("service.version", env!("CARGO_PKG_VERSION"))]) {
             settings.resource.entry((*key).to_owned()).or_insert_with(|| (*value).to_owned());
         }
-        tracing::info!(collector = settings.collector.url.authority, "exporting traces");
+        tracing::info!(collector = settings.collector.url.authority(), "exporting traces");
         let (queue, spans) = mpsc::channel(settings.queue_spans);
         Some(Exporter { queue, task: spawn(run(settings, spans, reports)) })
     }
@@ -112,7 +112,7 @@ async fn run(settings: ExportSettings, mut queue: mpsc::Receiver<Span>, reports:
         reports.exported.increment(count - lost);
         reports.dropped.increment(lost);
         reports.report_error(
-            loss.map(|loss| format!("collector {}: {}", settings.collector.url.authority, loss.why)),
+            loss.map(|loss| format!("collector {}: {}", settings.collector.url.authority(), loss.why)),
         );
     }
 }
@@ -125,20 +125,21 @@ async fn export(settings: &ExportSettings, spans: Vec<Span>) -> Result<(), Dropp
     let due = Instant::now() + settings.timeout;
     let mut backoff = BACKOFF.first;
     loop {
-        let (why, pause_min) = match timeout_at(due, settings.collector.post(&message)).await {
-            Ok(Ok(response)) if response.status < 300 => {
-                return parse_rejected_spans(&response.body, count).map_or(Ok(()), Err);
-            }
-            Ok(Ok(response)) => {
-                let may_retry = matches!(response.status, 429 | 502..=504);
-                (
-                    format!("it answers with HTTP status {}", response.status),
-                    may_retry.then_some(response.retry_after),
-                )
-            }
-            Ok(Err(error)) => (error.to_string(), Some(Duration::ZERO)),
-            Err(_) => ("it does not answer in time".to_owned(), None),
-        };
+        let (why, pause_min) =
+            match timeout_at(due, settings.collector.post(&message, settings.timeout)).await {
+                Ok(Ok(response)) if response.status < 300 => {
+                    return parse_rejected_spans(&response.body, count).map_or(Ok(()), Err);
+                }
+                Ok(Ok(response)) => {
+                    let may_retry = matches!(response.status, 429 | 502..=504);
+                    (
+                        format!("it answers with HTTP status {}", response.status),
+                        may_retry.then_some(response.retry_after),
+                    )
+                }
+                Ok(Err(error)) => (error.to_string(), Some(Duration::ZERO)),
+                Err(_) => ("it does not answer in time".to_owned(), None),
+            };
         let jittered = backoff + backoff * u32::from(random::<1>()[0]) / 512;
         let pause = pause_min.map(|least| least.max(jittered));
         sleep(pause.filter(|pause| *pause < due - Instant::now()).ok_or(DroppedSpans { spans: count, why })?)
@@ -162,6 +163,7 @@ mod tests {
     use std::sync::Arc;
 
     use quire_protocol::BrokerId;
+    use quire_test_support::saved_variants;
     use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
     use tokio::net::TcpListener;
 
@@ -171,6 +173,7 @@ mod tests {
     use crate::tls::member::{self, ExistingAuthority};
     use crate::tls::trust::Trust;
 
+    const WAIT_MAX: Duration = Duration::from_secs(60);
     const OK_RESPONSE: &str = "HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n";
 
     /// Responds once the request starts to arrive, and keeps the connection open until the client closes it.
@@ -225,7 +228,8 @@ mod tests {
                     stream.shutdown().await?;
                     stream.read_to_end(&mut Vec::new()).await
                 });
-                let response = read(&variables).expect("valid").expect("on").collector.post(b"").await;
+                let response =
+                    read(&variables).expect("valid").expect("on").collector.post(b"", WAIT_MAX).await;
                 let error = response.err().expect("no response").to_string();
                 assert!(error.contains(expected), "{error}");
             }
@@ -261,7 +265,8 @@ mod tests {
                 }
             }
         });
-        for (authority, status) in [(&own.authority_pem, Some(200)), (&other.authority_pem, None)] {
+        let trusted = (0..saved_variants("").len()).map(|variant| (variant, &own.authority_pem, Some(200)));
+        for (variant, authority, status) in trusted.chain([(0, &other.authority_pem, None)]) {
             let mut variables = format!("~ENDPOINT=https://{address}");
             for (option, pem) in [
                 ("CERTIFICATE", authority),
@@ -269,10 +274,10 @@ mod tests {
                 ("CLIENT_KEY", &own.client.key_pem),
             ] {
                 let path = dirs[0].path().join(option);
-                std::fs::write(&path, pem).expect("room");
+                std::fs::write(&path, &saved_variants(pem)[variant].1).expect("room");
                 variables += &format!(" ~{option}={}", path.display());
             }
-            let response = read(&variables).expect("valid").expect("on").collector.post(b"").await;
+            let response = read(&variables).expect("valid").expect("on").collector.post(b"", WAIT_MAX).await;
             assert_eq!(response.ok().map(|response| response.status), status);
         }
     }

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quire_base::hex::unhex;
-use quire_base::http::Url;
+use percent_encoding::percent_decode_str;
+use quire_base::http::{Url, header};
 use quire_base::tls::client_config;
 
 use super::http::Collector;
@@ -73,7 +73,7 @@ impl OtelVariables<'_> {
         }
         let authority = authority.or_else(|| self.text("SSL_CERT_FILE"));
         let tls = url
-            .is_secure
+            .is_secure()
             .then(|| {
                 client_config(authority.as_deref(), "OTEL_EXPORTER_OTLP_CERTIFICATE", certificate.zip(key))
             })
@@ -81,7 +81,7 @@ impl OtelVariables<'_> {
         let is_gzip = self.one_of(&self.exporter_variable("COMPRESSION"), &["none", "gzip"])? == "gzip";
         let variable = self.exporter_variable("HEADERS");
         let headers = self.key_value_pairs(&variable)?;
-        if headers.keys().any(|name| hyper::header::HeaderName::try_from(name).is_err()) {
+        if headers.keys().any(|name| header::HeaderName::try_from(name).is_err()) {
             return Err(format!("{variable} has a name that HTTP does not allow for a header"));
         }
         Ok(Collector { url, tls, is_gzip, headers })
@@ -122,7 +122,7 @@ impl OtelVariables<'_> {
         let pair = |text: &str| {
             let (key, value) = text.split_once('=')?;
             let key = key.trim();
-            let value = percent_decoded(value.trim())?;
+            let value = percent_decode_str(value.trim()).decode_utf8().ok()?.into_owned();
             let is_key = !key.is_empty() && key.bytes().all(|byte| byte.is_ascii_graphic() && byte != b':');
             (is_key && !value.contains(char::is_control)).then(|| (key.to_owned(), value))
         };
@@ -130,16 +130,6 @@ impl OtelVariables<'_> {
         let pairs: Option<_> = text.split(',').filter(|text| !text.trim().is_empty()).map(pair).collect();
         pairs.ok_or(format!("{name} must be a list such as a=1,b=2, with percent-encoded values"))
     }
-}
-
-fn percent_decoded(text: &str) -> Option<String> {
-    let mut parts = text.split('%');
-    let mut bytes = parts.next()?.as_bytes().to_vec();
-    for part in parts {
-        let (digits, rest) = part.split_at_checked(2)?;
-        bytes.extend(unhex::<1>(digits)?.into_iter().chain(rest.bytes()));
-    }
-    String::from_utf8(bytes).ok()
 }
 
 #[cfg(test)]
@@ -167,7 +157,7 @@ pub(super) mod tests {
             ),
         ] {
             let settings = read(variables).expect("valid");
-            assert_eq!(settings.map(|it| it.collector.url.target).as_deref(), target, "{variables}");
+            assert_eq!(settings.as_ref().map(|it| it.collector.url.target()), target, "{variables}");
         }
     }
 

@@ -15,7 +15,6 @@ pub(super) struct Field {
 
 /// Returns the fields by name, or what is wrong with the text.
 pub(super) fn parse_fields(text: &str) -> Result<BTreeMap<&'static str, Field>, String> {
-    let text = text.trim_start_matches('\u{feff}');
     let table = DeTable::parse(text).map_err(|error| syntax_error(text, &error))?;
     let mut fields = BTreeMap::new();
     for (key, value) in table.get_ref() {

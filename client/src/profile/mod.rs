@@ -11,7 +11,6 @@
 //! name of the one that is used unless another is asked for.
 
 mod fields;
-mod pem;
 mod renewed;
 mod replaced;
 
@@ -23,8 +22,9 @@ use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use quire_protocol::CollectBTree;
+use quire_protocol::pem::{self, PemError};
 use quire_protocol::rpc::control::LoginRequest;
+use quire_protocol::{CollectBTree, text};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use serde::{Deserialize, Deserializer, Serialize, de};
 
@@ -222,20 +222,14 @@ impl Profile {
     /// # Errors
     /// If it cannot be read, or does not hold a profile. No error quotes the file.
     pub fn load_file(path: &Path) -> Result<Profile, ProfileError> {
-        let failed = |why: String| ProfileError::File { path: path.into(), why };
-        let mut bytes = Vec::new();
-        let read =
-            fs::File::open(path).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes));
-        if read.map_err(|e| failed(e.to_string()))? as u64 > FILE_BYTES_MAX {
-            return Err(failed(format!("it is larger than {FILE_BYTES_MAX} bytes")));
-        }
-        let text = str::from_utf8(&bytes).ok().filter(|text| !text.contains('\0'));
-        Profile::parse(text.ok_or_else(|| failed("it is not in UTF-8: save it again as UTF-8".into()))?, path)
+        let text = read_text(path)
+            .map_err(|error| ProfileError::File { path: path.into(), why: error.to_string() })?;
+        Profile::parse(&text, path)
     }
 
     fn parse(text: &str, path: &Path) -> Result<Profile, ProfileError> {
         let invalid = |why: String| ProfileError::Invalid { path: Some(path.into()), why };
-        if text.trim_start_matches('\u{feff}').trim().is_empty() {
+        if text.trim().is_empty() {
             return Err(invalid(ProfileError::EMPTY.into()));
         }
         let mut fields = fields::parse_fields(text).map_err(invalid)?;
@@ -383,7 +377,7 @@ impl Profile {
             let why = "it names no authority whose certificates to trust".into();
             return Err(ProfileError::Invalid { path: self.origin.file.clone(), why });
         }
-        pem::parse_certificates(&self.authority).map_err(|cause| self.field_error("authority", cause))
+        self.parse_pem("authority", &self.authority, pem::parse_certificates)
     }
 
     /// Returns the client's certificate and key; `None` for an anonymous client.
@@ -394,11 +388,26 @@ impl Profile {
             (false, true) => Err(self.field_error("certificate", INCOMPLETE_IDENTITY)),
             (true, false) => Err(self.field_error("key", INCOMPLETE_IDENTITY)),
             (true, true) => Ok(Some(Identity {
-                chain: pem::parse_certificates(&self.certificate)
-                    .map_err(|cause| self.field_error("certificate", cause))?,
-                key: pem::parse_key(&self.key).map_err(|cause| self.field_error("key", cause))?,
+                chain: self.parse_pem("certificate", &self.certificate, pem::parse_certificates)?,
+                key: self.parse_pem("key", &self.key, pem::parse_key)?,
             })),
         }
+    }
+
+    fn parse_pem<T>(
+        &self,
+        field: &str,
+        text: &str,
+        parse: fn(&str) -> Result<T, PemError>,
+    ) -> Result<T, ProfileError> {
+        parse(text).map_err(|error| match error {
+            PemError::NoCertificate | PemError::NoKey
+                if !text.trim().contains('\n') && (text.contains('.') || text.starts_with(['/', '~'])) =>
+            {
+                self.field_error(field, "is a path: paste the file's PEM text between \"\"\" and \"\"\"")
+            }
+            _ => self.field_error(field, &error.to_string()),
+        })
     }
 
     /// Returns an error about one field, with its file and line.
@@ -420,6 +429,14 @@ impl fmt::Debug for Profile {
     }
 }
 
+fn read_text(path: &Path) -> io::Result<String> {
+    let mut bytes = Vec::new();
+    if fs::File::open(path)?.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)? as u64 > FILE_BYTES_MAX {
+        return Err(io::Error::other(format!("it is larger than {FILE_BYTES_MAX} bytes")));
+    }
+    text::decode(&bytes).map_err(|error| io::Error::other(format!("it {error}")))
+}
+
 fn config_folder() -> Result<PathBuf, ProfileError> {
     let folders = directories::BaseDirs::new().ok_or(ProfileError::NoConfigFolder)?;
     Ok(folders.config_dir().join("quire"))
@@ -431,7 +448,7 @@ fn default_path(folder: &Path) -> PathBuf {
 
 fn default_name(folder: &Path) -> Result<String, ProfileError> {
     let path = default_path(folder);
-    match fs::File::open(&path).and_then(|file| io::read_to_string(file.take(FILE_BYTES_MAX))) {
+    match read_text(&path) {
         Ok(name) if !name.trim().is_empty() => Ok(name.trim().to_owned()),
         Ok(_) => Err(ProfileError::NoDefault { looked_for: path }),
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -608,12 +625,19 @@ mod tests {
     fn a_broken_profile_gets_its_line_and_cause() {
         let whole = text_with_key(&test_key());
         assert_eq!(error_for(&whole), None);
-        assert_eq!(error_for(&format!("\u{feff}{}", whole.replace('\n', "\r\n    "))), None);
-        assert_eq!(error_for(&text_with_key(&test_key().replace('\n', " "))), None);
+        assert_eq!(error_for(&whole.replace('\n', "\r\n")), None);
         for (text, expected) in [
             (text_with_key(test_key().trim_end_matches('"')), "line 8: a quote is not closed"),
             (text_with_key(&format!("\"{SECRET}")), "line 8: a quote is not closed"),
             (whole.replace("\"\"\"\nkey", "key"), "line 3: a quote is not closed"),
+            (
+                whole.replace('\n', "\n  "),
+                "line 3: the certificate has a -----BEGIN or -----END that does not start",
+            ),
+            (
+                text_with_key(&test_key().replace('\n', " ")),
+                "line 8: the key has a -----BEGIN or -----END that",
+            ),
             (text_with_key(&format!("[{}]", test_key())), "line 8: key must be text"),
             (text_with_key("\"/etc/quire/client.key\""), "line 8: the key is a path"),
             (whole.replace("PRIVATE", "ENCRYPTED PRIVATE"), "line 8: the key is protected by a passphrase"),

@@ -5,13 +5,10 @@ use std::path::Path;
 use std::sync::Arc;
 use std::{fs, io};
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
-use quire_protocol::AUTHORITY_NAME;
-use quire_protocol::command;
 use quire_protocol::rpc::control::Certificate;
+use quire_protocol::{AUTHORITY_NAME, command, pem};
 
-use super::{Origin, Profile, pem};
+use super::{Origin, Profile};
 
 /// Wrapped so that `Profile` stays unwind-safe.
 pub(super) type RenewalCallback = Arc<AssertUnwindSafe<Box<dyn Fn(&Profile) + Send + Sync>>>;
@@ -37,7 +34,7 @@ impl Profile {
             .unwrap_or_default()
             .into_iter()
             .filter(|der| !is_of_cluster(der) && !given.contains(der));
-        let kept: String = kept.map(|der| write_pem("CERTIFICATE", &der)).collect();
+        let kept: String = kept.map(|der| pem::encode("CERTIFICATE", &der)).collect();
         self.authority_pem(format!("{}\n{kept}", authority.trim_end()))
     }
 
@@ -65,13 +62,13 @@ impl Profile {
     fn find_untrusted(&self, authorities: &str) -> String {
         let trusted = self.authority().unwrap_or_default();
         let given = pem::parse_certificates(authorities).unwrap_or_default();
-        given.iter().filter(|der| !trusted.contains(der)).map(|der| write_pem("CERTIFICATE", der)).collect()
+        given.iter().filter(|der| !trusted.contains(der)).map(|der| pem::encode("CERTIFICATE", der)).collect()
     }
 
     /// For the same cluster, with another user's certificate and key (PKCS #8). The transport is left out, because that user may
     /// have another network, or a release that rejects the field.
     pub(crate) fn with_user_identity(self, signed: &Certificate, key: &[u8]) -> Profile {
-        let key = write_pem("PRIVATE KEY", key);
+        let key = pem::encode("PRIVATE KEY", key);
         Profile {
             key,
             login: None,
@@ -138,10 +135,4 @@ impl Profile {
             file.set_permissions(before.permissions())
         })
     }
-}
-
-fn write_pem(label: &str, der: &[u8]) -> String {
-    // 48 bytes are a line of 64 characters.
-    let lines: String = der.chunks(48).map(|line| STANDARD.encode(line) + "\n").collect();
-    format!("-----BEGIN {label}-----\n{lines}-----END {label}-----\n")
 }

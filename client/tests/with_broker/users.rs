@@ -200,7 +200,7 @@ async fn an_external_authority_serves_beside_the_clusters_and_is_replaced_withou
     let install = |company: &CompanyCa| {
         // Key and chain in one file, as Windows saves it.
         let (chain, key) = company.issue_certificate("log.example")?;
-        std::fs::write(&identity, format!("\u{feff}{chain}{key}").replace('\n', "\r\n  "))?;
+        std::fs::write(&identity, format!("\u{feff}{chain}{key}").replace('\n', "\r\n"))?;
         anyhow::Ok(std::fs::write(&clients, company.0.pem())?)
     };
     let (old, new) = (CompanyCa::new()?, CompanyCa::new()?);

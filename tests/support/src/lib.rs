@@ -10,7 +10,7 @@ mod poll;
 pub mod s3;
 
 pub use embedded::{EmbeddedCluster, EmbeddedNode, start_when_free};
-pub use files::copy_all;
+pub use files::{copy_all, saved_variants};
 pub use fixtures::{fixture_archive, unpack_fixture};
 pub use http::http_get;
 pub use noise::{is_machine_noise, without_machine_noise};

@@ -149,9 +149,9 @@ pub fn fetch_metrics(admin: &AdminUrl) -> Result<String, String> {
     let failed = |error: std::io::Error| format!("http://{authority}/metrics: {error}");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(failed)?;
     let response = runtime.block_on(get(authority, "/metrics", RESPONSE_TIME_MAX)).map_err(failed)?;
-    match (response.version(), response.status()) {
-        (_, status) if status == 200 => Ok(response.into_body()),
-        (version, status) => Err(format!("http://{authority}/metrics answers \"{version:?} {status}\"")),
+    match response.status {
+        200 => Ok(response.body),
+        status => Err(format!("http://{authority}/metrics answers with HTTP status {status}")),
     }
 }
 

@@ -1,47 +1,40 @@
 //! HTTP requests to a broker's admin server.
 
-use std::error::Error;
+use std::fmt::Display;
 use std::io;
 use std::time::Duration;
 
-use http_body_util::{BodyExt, Limited};
-use hyper::{Request, Response, header};
-use hyper_util::rt::TokioIo;
-use quire_base::tcp;
-use tokio::net::TcpStream;
+use quire_base::http::{self, Method, Url};
 
 const BODY_BYTES_MAX: usize = 16 * 1024 * 1024;
+
+/// A whole response.
+#[derive(Debug)]
+pub struct Response {
+    /// The HTTP status.
+    pub status: u16,
+    /// The body, with invalid UTF-8 replaced.
+    pub body: String,
+}
 
 /// Sends a GET request to `admin` (`HOST:PORT`) on a new connection, and reads the whole response.
 ///
 /// # Errors
 /// If the connection fails or `timeout` passes. The kind is `InvalidData` if the response is not complete HTTP, or too large.
-pub async fn get(admin: impl ToString, path: &str, timeout: Duration) -> io::Result<Response<String>> {
-    let admin = admin.to_string();
-    let response = async { send_http_get(tcp::connect(&admin).await?, &admin, path).await.map_err(io_error) };
-    tokio::time::timeout(timeout, response).await?
-}
-
-type AnyError = Box<dyn Error + Send + Sync>;
-
-async fn send_http_get(stream: TcpStream, host: &str, path: &str) -> Result<Response<String>, AnyError> {
-    let request = Request::get(path).header(header::HOST, host).header(header::CONNECTION, "close");
-    let request = request.body(String::new())?;
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-    // The connection ends when the sender is dropped. Its errors also reach the sender.
-    let response = async move {
-        let (head, body) = sender.send_request(request).await?.into_parts();
-        let body = Limited::new(body, BODY_BYTES_MAX).collect().await?.to_bytes();
-        Ok(Response::from_parts(head, String::from_utf8_lossy(&body).into_owned()))
+pub async fn get(admin: impl Display, path: &str, timeout: Duration) -> io::Result<Response> {
+    let url = Url::parse(&format!("http://{admin}{path}")).ok_or(io::ErrorKind::InvalidInput)?;
+    let response = async {
+        let response = http::send(url.request(Method::GET, None, timeout).timeout(timeout)).await?;
+        let status = response.status().as_u16();
+        let body = http::read_body(response, BODY_BYTES_MAX).await?;
+        Ok(Response { status, body: String::from_utf8_lossy(&body).into_owned() })
     };
-    tokio::join!(response, connection).0
-}
-
-fn io_error(error: AnyError) -> io::Error {
-    match error.source().and_then(|source| source.downcast_ref::<io::Error>()?.raw_os_error()) {
-        Some(code) => io::Error::from_raw_os_error(code),
-        None => io::Error::new(io::ErrorKind::InvalidData, error),
-    }
+    response.await.map_err(|error: io::Error| match error.kind() {
+        io::ErrorKind::Unsupported | io::ErrorKind::UnexpectedEof => {
+            io::Error::new(io::ErrorKind::InvalidData, error)
+        }
+        _ => error,
+    })
 }
 
 #[cfg(test)]
@@ -68,7 +61,7 @@ mod tests {
             };
             let (served, response) = tokio::join!(server, get(address, "/", Duration::from_secs(60)));
             served?;
-            let found = response.as_ref().map(|found| (found.status().as_u16(), found.body().as_str()));
+            let found = response.as_ref().map(|found| (found.status, found.body.as_str()));
             assert_eq!(found.map_err(io::Error::kind), expected, "{sent}");
         }
         let unanswered = get(address, "/", Duration::from_millis(10)).await;

@@ -293,7 +293,7 @@ impl Node {
     /// # Errors
     /// If the broker does not respond or has no such metric.
     pub async fn metric(&self, name: &str) -> io::Result<f64> {
-        metric_in(get(self.admin, "/metrics", RESPONSE_TIME_MAX).await?.body(), name)
+        metric_in(&get(self.admin, "/metrics", RESPONSE_TIME_MAX).await?.body, name)
     }
 
     /// Sets the binary for later starts.
@@ -644,5 +644,5 @@ fn system_error(broker: BrokerId, what: &'static str) -> impl Fn(io::Error) -> C
 }
 
 async fn is_ready(admin: SocketAddr) -> bool {
-    get(admin, "/readyz", RESPONSE_TIME_MAX).await.is_ok_and(|response| response.status() == 200)
+    get(admin, "/readyz", RESPONSE_TIME_MAX).await.is_ok_and(|response| response.status == 200)
 }

@@ -80,21 +80,13 @@ pub(crate) fn check_size(bytes: usize, references: usize) -> Result<(), SchemaEr
     Ok(())
 }
 
-/// Decodes UTF-8 or UTF-16. A schema starts with an ASCII character, which shows the byte order even without a mark.
+/// Decodes UTF-8, or the encoding that a byte-order mark names. Protobuf's comments end only at `\n`, so every line gets that end.
 pub(crate) fn text(bytes: &[u8]) -> Result<String, SchemaError> {
-    let utf16 = |unit: fn([u8; 2]) -> u16| match bytes.as_chunks() {
-        (pairs, []) => {
-            char::decode_utf16(pairs.iter().copied().map(unit)).collect::<Result<String, _>>().ok()
-        }
-        _ => None,
-    };
-    let text = match bytes {
-        [0xff, 0xfe, ..] | [_, 0, ..] => utf16(u16::from_le_bytes),
-        [0xfe, 0xff, ..] | [0, _, ..] => utf16(u16::from_be_bytes),
-        _ => String::from_utf8(bytes.to_vec()).ok(),
-    };
-    let text = text
-        .filter(|text| !text.contains('\0'))
-        .ok_or_else(|| SchemaError::new("the file is not text in UTF-8 or UTF-16"))?;
-    Ok(text.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('\r', "\n"))
+    let (text, _, has_errors) = encoding_rs::UTF_8.decode(bytes);
+    if has_errors || text.contains('\0') {
+        return Err(SchemaError::new(
+            "the file is not text in UTF-8, or in UTF-16 with a byte-order mark: save it as UTF-8",
+        ));
+    }
+    Ok(text.replace("\r\n", "\n").replace('\r', "\n"))
 }

@@ -13,6 +13,7 @@ use std::time::Duration;
 use boon::{
     CompileError, Compiler, Draft, ErrorKind, InstanceToken, SchemaIndex, Schemas, UrlLoader, ValidationError,
 };
+use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
 use serde_json::{Number, Value};
 
 use crate::decimal::Decimal;
@@ -25,6 +26,9 @@ use crate::row::Column;
 use crate::spreadsheet::Numbers;
 use crate::wire::utf8;
 use crate::{DataError, Reference, SchemaError, json};
+
+/// The characters of a file's path that have another meaning in a URL.
+const ESCAPED_IN_PATH: &AsciiSet = &CONTROLS.add(b'%').add(b'#').add(b'?');
 
 /// The base of a registry's schema, against which a relative `$ref` is resolved.
 const REGISTRY_URL: &str = "registry:///";
@@ -83,7 +87,7 @@ impl JsonSchema {
                 "this JSON is not a schema: it has neither \"type\" nor \"$schema\"",
             ));
         }
-        let path = files.root.to_string_lossy().replace('%', "%25").replace('#', "%23").replace('?', "%3F");
+        let path = utf8_percent_encode(&files.root.to_string_lossy(), ESCAPED_IN_PATH).to_string();
         let validator = Validator::compile(&format!("file://{path}"), &root, Source::Files(files))?;
         Ok(Self { root, references: Vec::new(), validator: Ok(validator).into() })
     }
@@ -265,13 +269,14 @@ enum Source {
 
 impl UrlLoader for Loader {
     fn load(&self, url: &str) -> Result<Value, Box<dyn Error>> {
-        let url = percent_decoded(url);
+        let url = percent_decode_str(url).decode_utf8_lossy();
         let schema = match &self.source {
             Source::References(references) => {
                 let is_named = |(name, schema): &&(String, Value)| {
-                    let name = percent_decoded(name.split('#').next().unwrap_or_default());
+                    let name =
+                        percent_decode_str(name.split('#').next().unwrap_or_default()).decode_utf8_lossy();
                     name == url
-                        || schema["$id"] == url
+                        || schema["$id"] == *url
                         || url.ends_with(&format!("/{}", name.trim_start_matches(['.', '/'])))
                 };
                 let found = references.iter().filter(is_named).max_by_key(|(name, _)| name.len());
@@ -423,17 +428,4 @@ fn explain(error: &ValidationError<'_, '_>, written: &Written) -> DataError {
         InstanceToken::Prop(name) => error.in_field(name),
         InstanceToken::Item(index) => error.in_item(*index),
     })
-}
-
-fn percent_decoded(url: &str) -> String {
-    let mut parts = url.split('%');
-    let mut bytes = Vec::from(parts.next().unwrap_or_default());
-    for part in parts {
-        let escaped =
-            part.split_at_checked(2).and_then(|(hex, rest)| Some((u8::from_str_radix(hex, 16).ok()?, rest)));
-        let (byte, rest) = escaped.unwrap_or((b'%', part));
-        bytes.push(byte);
-        bytes.extend(rest.bytes());
-    }
-    String::from_utf8_lossy(&bytes).into_owned()
 }

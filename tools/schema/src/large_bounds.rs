@@ -80,7 +80,7 @@ pub(crate) fn compare_with_bound(number: &str, bound: &Number) -> Option<Orderin
 }
 
 fn compare(number: &str, bound: i128) -> Option<Ordering> {
-    Decimal::parse(number)?.compare_with_integer(bound)
+    Some(Decimal::parse(number)?.compare(&bound.into()))
 }
 
 fn large_integer(number: &Number) -> Option<i128> {

@@ -23,6 +23,7 @@ mod spreadsheet;
 mod time;
 mod wire;
 
+pub use decimal::Decimal;
 pub use error::{DataError, SchemaError};
 pub use framing::{Framed, KEY_SCHEMA_HEADER, SchemaId, VALUE_SCHEMA_HEADER, likely_schema_id};
 pub use primitive::Primitive;

@@ -14,7 +14,7 @@ fn certificate_params(name: &str, is_ca: IsCa) -> (CertificateParams, KeyPair) {
 }
 
 /// Returns the root's PEM, and a PEM with the key, certificate and intermediate for `localhost`.
-fn company_ca_chain() -> (String, String) {
+pub fn company_ca_chain() -> (String, String) {
     let authority = IsCa::Ca(BasicConstraints::Unconstrained);
     let (params, key) = certificate_params("top", authority);
     let root = CertifiedIssuer::self_signed(params, key).expect("it can be signed");
@@ -83,9 +83,9 @@ fn the_check_names_a_certificate_that_cannot_be_used() {
         let config = home.file("quire.toml", format!("[tls]\ncertificate = {file:?}\nkey = {file:?}\n"));
         home.output(&["broker", "-c", path(&config), "--check"], code).1
     };
-    let joined = format!("{}{root}", identity.replace("-----\n-----", "----------").trim_end());
-    let utf16 = Vec::from_iter(format!("\u{feff}{joined}").encode_utf16().flat_map(u16::to_le_bytes));
-    assert!(check(joined.as_bytes(), 0).contains("fine") && check(&utf16, 0).contains("fine"));
+    let joined = format!("{identity}{root}");
+    assert!(check(&[b"# K\xf6ln\n", joined.as_bytes()].concat(), 0).contains("fine"));
+    assert!(check(format!("{}{root}", identity.trim_end()).as_bytes(), 2).contains("does not start a line"));
     assert!(
         check(joined.replace("PRIVATE KEY", "ENCRYPTED PRIVATE KEY").as_bytes(), 2).contains("passphrase")
     );

@@ -24,7 +24,10 @@ fn only_the_members_secret_gives_an_administrators_profile() {
     let decision = logged("secret");
     assert!(decision.contains("refused"), "{decision}");
 
-    home.stdout(&with(&secret));
+    for (_, saved) in quire_test_support::saved_variants(&"s".repeat(32)) {
+        home.file("secret", saved);
+        home.stdout(&with(&secret));
+    }
     let as_admin = |line| [words(line), vec!["--profile", path(&out)]].concat();
     quire_test_support::block_until("the refusal is audited", || {
         home.stdout_unchecked(&as_admin("audit --result refused")).contains("user.certify")

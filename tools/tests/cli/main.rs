@@ -50,6 +50,7 @@ mod replay_terminal;
 mod replay_to_origin;
 mod restore_points;
 mod running_groups;
+mod saved_files;
 mod schemas;
 mod scratch_topics;
 mod signals;

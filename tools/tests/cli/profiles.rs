@@ -90,7 +90,11 @@ fn a_join_token_is_in_no_log_and_no_error() {
     check(&[], "", 0);
     check(&["--members=127.0.0.1:1", "--secret-file", token], "", 2);
     check(&[join], token, 0);
-    check(&[join, "--token-file", path(&home.file("token", format!("\u{feff}{token}\r\n")))], "", 0);
+    for (_, saved) in quire_test_support::saved_variants(token) {
+        check(&[join, "--token-file", path(&home.file("token", saved))], "", 0);
+    }
+    let two_lines = home.file("secret", format!("{0}\n{0}\n", "s".repeat(20)));
+    check(&["--listen=127.0.0.1:1", "--members=127.0.0.1:1", "--secret-file", path(&two_lines)], "", 0);
     assert!(check(&[join], "", 2).contains("needs a token"));
     assert!(check(&[join], cut, 2).contains("incomplete"));
     assert!(check(&[join, "--token", cut], "", 2).contains("incomplete"));

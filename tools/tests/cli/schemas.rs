@@ -100,6 +100,20 @@ fn start_with_orders(url: &str) -> Dev {
 }
 
 #[test]
+fn the_registry_gets_the_saved_password_and_no_proxy_is_used() {
+    let (url, _requests) = start_registry();
+    let dev = start_with_orders(&url);
+    for (variant, password) in quire_test_support::saved_variants("secret") {
+        dev.home.file("password", password);
+        // A proxy would get the whole URL as the target, for which this server has no route.
+        let mut command = dev.home.quire(&words("consume t -n 1"));
+        let ended =
+            command.env("HTTP_PROXY", &url).env_remove("NO_PROXY").env_remove("no_proxy").assert().success();
+        assert_eq!(ended.get_output().stdout, format!("{ANN}\n").as_bytes(), "{variant}");
+    }
+}
+
+#[test]
 fn registered_records_are_written_found_and_copied() {
     let (url, requests) = start_registry();
     let dev = start_with_orders(&url);

@@ -74,7 +74,6 @@ fn read_tls(tls: &SourceTls) -> Result<Arc<ClientConfig>, String> {
     let text = |path: &Path| path.display().to_string();
     let identity = tls.identity.as_ref().map(|(certificate, key)| (text(certificate), text(key)));
     client_config(tls.ca_file.as_deref().map(text).as_deref(), "ca_file", identity)
-        .map_err(|why| format!("{why}; ca_file, certificate_file and key_file take unencrypted PEM files in UTF-8, not Java's key stores"))
 }
 
 fn read_login(login: &SourceLogin) -> Result<Login, String> {
@@ -84,12 +83,6 @@ fn read_login(login: &SourceLogin) -> Result<Login, String> {
         // The option may hold the password itself.
         false => format!("cannot use the password_file, which is a relative path: {why}"),
     };
-    let text = whole_file::read_text(path, limits::PEM_FILE_BYTES_MAX)
-        .map_err(|error| refuse(&error.to_string()))?;
-    match text.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']) {
-        "" => Err(refuse("it is empty")),
-        text if text.contains('\0') => Err(refuse("it is not in UTF-8: save it again as UTF-8")),
-        text if text.contains(['\r', '\n']) => Err(refuse("it has several lines")),
-        text => Ok(Login { mechanism: login.mechanism, user: login.user.clone(), password: text.to_owned() }),
-    }
+    let password = whole_file::read_secret(path).map_err(|error| refuse(&error.to_string()))?;
+    Ok(Login { mechanism: login.mechanism, user: login.user.clone(), password })
 }

@@ -42,10 +42,9 @@ async fn source_logs_in_or_names_the_cause() -> Result<()> {
     let broker = start_with_sections("sasl_tls", "").await?;
     let save = |password: &[u8]| std::fs::write(broker.dir.path().join("password"), password);
     let login = "ca_file = '@/ca', user = 'billing', password_file = '@/password'";
-    for (mechanism, password) in
-        [("PLAIN", "pencil"), ("scram-sha-256", "pencil\n"), ("SCRAM-SHA-512", "\u{feff}pencil\r\n")]
-    {
-        save(password.as_bytes())?;
+    let mechanisms = ["PLAIN", "scram-sha-256", "SCRAM-SHA-512"].into_iter().cycle();
+    for (mechanism, (_, password)) in mechanisms.zip(quire_test_support::saved_variants("pencil")) {
+        save(&password)?;
         let source = source(&broker, &format!("{login}, sasl_mechanism = '{mechanism}'"))?;
         assert_eq!(source.metadata(None).await?.brokers.len(), 1);
     }
@@ -55,7 +54,7 @@ async fn source_logs_in_or_names_the_cause() -> Result<()> {
         (&b"pencil"[..], "lacks a permission on the cluster"),
         (b"pen", "the password is wrong"),
         (b"\n", "it is empty"),
-        (b"\xff\xfep\0", "UTF-8"),
+        (b"p\0e\0", "UTF-8"),
         (b"billing\npencil", "several lines"),
     ] {
         save(password)?;

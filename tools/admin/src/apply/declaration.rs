@@ -164,7 +164,7 @@ impl Declaration {
                 .map_err(|why| entry.problem("may", why))?;
         }
         let read = |key, source| {
-            let text = read_secret(source).and_then(|bytes| Ok(validate_password(&bytes)?.to_owned()));
+            let text = read_secret(source).and_then(|bytes| validate_password(&bytes));
             let text = text.map_err(|why| entry.problem(key, format!("for {name}, {why}")))?;
             Ok(Some(Password { text, is_generated: false }))
         };

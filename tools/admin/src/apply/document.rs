@@ -1,19 +1,19 @@
 //! Reads TOML or JSON into one tree whose values know their positions. No message quotes the text, which could contain a secret.
 
 use std::fmt;
-use std::fs::File;
-use std::io::{self, Read};
+use std::io;
 use std::path::Path;
 
+use quire_base::whole_file;
 use quire_broker::config::cause_in_line;
 use quire_command::advice;
 use quire_command::failure::Failure;
-use quire_command::input_kind::NonTextFormat;
+use quire_protocol::text;
 use serde::de::{Deserializer, MapAccess, Visitor};
 use serde_json::value::RawValue;
 use toml::de::{DeTable, DeValue};
 
-const FILE_MIB_MAX: u64 = 32;
+const FILE_BYTES_MAX: u64 = 32 << 20;
 /// JSON is read once for each level, so this keeps the cost linear. The parser of TOML has a limit of its own.
 const JSON_DEPTH_MAX: usize = 12;
 
@@ -46,32 +46,19 @@ pub(super) struct Document {
 
 impl Document {
     pub(super) fn read(path: &Path) -> Result<Document, Failure> {
-        let (name, input): (_, Box<dyn Read>) = match path == Path::new("-") {
-            true => ("standard input".to_owned(), Box::new(io::stdin())),
-            false => (
-                path.display().to_string(),
-                Box::new(File::open(path).map_err(|error| Failure::file(path, &error))?),
-            ),
+        let (name, bytes) = match path == Path::new("-") {
+            true => ("standard input".to_owned(), whole_file::read_from(io::stdin(), FILE_BYTES_MAX)),
+            false => (path.display().to_string(), whole_file::read(path, FILE_BYTES_MAX)),
         };
-        let mut bytes = Vec::new();
-        input
-            .take((FILE_MIB_MAX << 20) + 1)
-            .read_to_end(&mut bytes)
-            .map_err(|error| Failure::file(path, &error))?;
-        let refuse = |why: String| Failure::usage(format!("{name} is {why}"));
-        if bytes.len() as u64 > FILE_MIB_MAX << 20 {
-            return Err(refuse(format!("larger than {FILE_MIB_MAX} MiB")));
-        }
-        if let Some(format) = NonTextFormat::detect(&bytes) {
-            return Err(refuse(format.what.to_owned()).hint("save it as TOML or JSON in UTF-8"));
-        }
-        let text = str::from_utf8(&bytes)
-            .map_err(|error| refuse(format!("not UTF-8 in line {}", line_at(&bytes, error.valid_up_to()))))?;
-        let text = text.trim_start_matches('\u{feff}');
+        let bytes = bytes.map_err(|error| match error.kind() {
+            io::ErrorKind::FileTooLarge => Failure::usage(format!("{name}: {error}")),
+            _ => Failure::file(path, &error),
+        })?;
+        let text = text::decode(&bytes).map_err(|error| Failure::usage(format!("{name} {error}")))?;
         if text.trim().is_empty() {
-            return Err(refuse("empty".to_owned()));
+            return Err(Failure::usage(format!("{name} is empty")));
         }
-        Ok(Document { text: text.to_owned(), name })
+        Ok(Document { name, text })
     }
 
     pub(super) fn describe(&self, problem: &Problem) -> String {

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use futures_util::future::join_all;
-use quire_base::whole_file;
+use quire_base::tls::read_certificates;
 use quire_broker::KafkaProbe;
 use quire_broker::config::{HostPort, KafkaSecurity};
 use quire_client::DEFAULT_PORT;
@@ -16,7 +16,7 @@ use quire_command::choice::ClusterChoice;
 use quire_command::failure::{Exit, Failure};
 use quire_command::flags::{JsonArg, path_parser};
 use quire_command::output;
-use quire_protocol::limits;
+use quire_protocol::pem;
 use serde_json::json;
 use tokio::time::timeout;
 
@@ -238,7 +238,7 @@ impl ListenerArgs {
             let profile = choice.load()?;
             profile.check()?;
             let fields = json!(profile);
-            // Profiles may indent their PEM blocks; other readers do not allow that.
+            // Other readers of PEM do not allow white space around the lines of base64.
             let pem = |name: &str| {
                 let text = fields[name].as_str().map(str::trim).filter(|text| !text.is_empty());
                 let text = text.ok_or_else(|| Failure::usage(format!("the profile has no {name}")))?;
@@ -257,19 +257,11 @@ impl ListenerArgs {
 
     /// The certificates in `--ca-file`. Anything else in it, such as a key, must not reach the printed settings.
     fn read_extra_cas(&self) -> Result<String, Failure> {
-        const BEGIN: &str = "-----BEGIN CERTIFICATE-----\n";
-        const END: &str = "-----END CERTIFICATE-----\n";
         let Some(file) = &self.ca_file else { return Ok(String::new()) };
-        let bytes = whole_file::read(file, limits::PEM_FILE_BYTES_MAX)
-            .map_err(|error| Failure::file(file, &error))?;
-        let text: String =
-            String::from_utf8_lossy(&bytes).lines().flat_map(|line| [line.trim(), "\n"]).collect();
-        let blocks = text.split_inclusive(END).filter(|block| block.ends_with(END));
-        let certificates: String = blocks.filter_map(|block| Some(&block[block.rfind(BEGIN)?..])).collect();
-        if certificates.is_empty() {
-            return Err(Failure::usage(format!("{} holds no certificate as PEM", file.display()))
-                .hint("convert DER with: openssl x509 -inform der -in FILE -out ROOT.pem"));
-        }
-        Ok(certificates)
+        let certificates = read_certificates(file).map_err(|error| match error.kind() {
+            std::io::ErrorKind::InvalidData => Failure::usage(format!("{}: {error}", file.display())),
+            _ => Failure::file(file, &error),
+        })?;
+        Ok(certificates.iter().map(|der| pem::encode("CERTIFICATE", der)).collect())
     }
 }

@@ -8,11 +8,12 @@ use std::time::Duration;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use clap::Args;
+use quire_base::whole_file;
 use quire_client::access::UserAction;
 use quire_client::{Client, Error};
 use quire_command::failure::Failure;
 use quire_command::flags::path_parser;
-use quire_protocol::{CollectBTree, limits};
+use quire_protocol::{CollectBTree, limits, text};
 use rustix::process::{Signal, kill_current_process_group};
 use rustix::termios::{LocalModes, OptionalActions, SpecialCodeIndex, tcgetattr, tcsetattr};
 
@@ -92,35 +93,31 @@ impl Source {
             },
             None => return random_password(),
         };
-        let text = validate_password(&given).map_err(Failure::usage)?.to_owned();
+        let text = validate_password(&given).map_err(Failure::usage)?;
         Ok(Password { text, is_generated: false })
     }
 }
 
 pub(crate) fn read_file(path: &Path) -> io::Result<Vec<u8>> {
-    let file: Box<dyn Read> =
-        if path == Path::new("-") { Box::new(io::stdin()) } else { Box::new(File::open(path)?) };
-    let mut bytes = Vec::new();
-    file.take(2 * limits::PASSWORD_BYTES_MAX as u64).read_to_end(&mut bytes)?;
-    Ok(bytes)
+    match path == Path::new("-") {
+        true => whole_file::read_from(io::stdin(), limits::CONFIG_FILE_BYTES_MAX),
+        false => whole_file::read(path, limits::CONFIG_FILE_BYTES_MAX),
+    }
 }
 
-/// Validates a password, and strips the byte-order mark and newlines that editors add.
-pub(crate) fn validate_password(given: &[u8]) -> Result<&str, &'static str> {
-    let text = str::from_utf8(given).ok().filter(|text| !text.contains('\0'));
-    match text
-        .ok_or("the password is not in UTF-8")?
-        .trim_start_matches('\u{feff}')
-        .trim_end_matches(['\r', '\n'])
-    {
-        "" => Err("the password is empty"),
-        text if text.len() > limits::PASSWORD_BYTES_MAX => Err("the password is longer than 1,024 bytes"),
-        text if text.contains(char::is_control) => {
-            Err("the password has several lines, or control characters")
-        }
-        text if text.trim() != text => Err("the password begins or ends with a blank"),
-        text => Ok(text),
-    }
+/// Decodes a password from a file, a variable or the terminal, and validates it.
+pub(crate) fn validate_password(given: &[u8]) -> Result<String, String> {
+    let password = text::decode_secret(given).map_err(|error| format!("the password {error}"))?;
+    let problem = if password.len() > limits::PASSWORD_BYTES_MAX {
+        "is longer than 1,024 bytes"
+    } else if password.contains(char::is_control) {
+        "has control characters"
+    } else if password.trim() != password {
+        "begins or ends with a blank"
+    } else {
+        return Ok(password);
+    };
+    Err(format!("the password {problem}"))
 }
 
 fn prompt_twice() -> Result<Vec<u8>, Failure> {
@@ -181,9 +178,9 @@ mod tests {
     #[test]
     fn a_password_is_the_same_however_its_file_was_saved() {
         for saved in ["pä ss", "pä ss\n", "pä ss\r\n\r\n", "\u{feff}pä ss"] {
-            assert_eq!(validate_password(saved.as_bytes()), Ok("pä ss"));
+            assert_eq!(validate_password(saved.as_bytes()), Ok("pä ss".to_owned()));
         }
-        for saved in [&b"\n"[..], b"a\nb", b"a \n", b"\xff\xfea\0", b"a\0b\0", b"p\xe4ss", &[b'a'; 1025]] {
+        for saved in [&b"\n"[..], b"a\nb", b"a \n", b"a\tb", b"a\0b\0", b"p\xe4ss", &[b'a'; 1025]] {
             assert!(validate_password(saved).is_err(), "{saved:?}");
         }
     }

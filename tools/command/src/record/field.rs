@@ -8,11 +8,11 @@ use std::cmp::Ordering;
 use std::fmt;
 use std::str::FromStr;
 
+use quire_schema::Decimal;
 use serde::Deserializer as _;
 use serde::de::{MapAccess, SeqAccess, Visitor};
 use serde_json::value::RawValue;
 
-use super::decimal::Decimal;
 use super::time::FieldTime;
 
 const STEPS_MAX: usize = 32;
@@ -133,10 +133,15 @@ impl Operand {
             (Some(text), Some(_)) if text.contains(['e', 'E']) => {
                 (text == self.text).then_some(Ordering::Equal)
             }
-            (text, Some(number)) => Some(Decimal::parse(text.as_deref().unwrap_or(json))?.compare(number)),
+            (text, Some(number)) => Some(parse_number(text.as_deref().unwrap_or(json))?.compare(number)),
             (None, None) => (!self.is_quoted && json == self.text).then_some(Ordering::Equal),
         }
     }
+}
+
+/// Only JSON's syntax counts as a number, so that a code such as `01234` stays text.
+fn parse_number(text: &str) -> Option<Decimal> {
+    serde_json::from_str::<&RawValue>(text).ok().and_then(|_| Decimal::parse(text))
 }
 
 /// Returns an object's last member of this name.
@@ -298,7 +303,7 @@ fn take_operand(rest: &mut &str) -> Result<Operand, String> {
             return Ok(Operand {
                 text: text.to_owned(),
                 is_quoted: false,
-                number: Decimal::parse(text),
+                number: parse_number(text),
                 time: FieldTime::parse(text),
             });
         }

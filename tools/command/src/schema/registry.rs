@@ -1,14 +1,13 @@
 //! Reads schemas and their references through the HTTP interface of Confluent's Schema Registry.
 
 use std::collections::HashSet;
-use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
+use std::{fmt, io};
 
-use http_body_util::Full;
-use hyper::{Method, header};
-use quire_base::http::Url;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use quire_base::http::{self, Method, Url, header};
 use quire_base::tls::ClientConfig;
 use quire_schema::{Format, Reference, Schema, SchemaId, limits};
 use serde::Deserialize;
@@ -26,6 +25,8 @@ const RESPONSE_BYTES_MAX: usize = 2 * limits::SCHEMA_BYTES_MAX;
 const CONTEXT_BYTES_MAX: usize = 255;
 /// The most contexts that are searched for another schema with the same id.
 const CONTEXTS_MAX: usize = 16;
+/// All characters except the unreserved ones of RFC 3986.
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
 #[derive(Debug)]
 pub(super) struct Registry {
@@ -109,7 +110,7 @@ impl Registry {
         let urls = settings.urls().map_err(Failure::usage)?;
         let tls = settings.tls(&urls).map_err(Failure::usage)?;
         let has_login = settings.authorization().map_err(Failure::usage)?.is_some();
-        if has_login && urls.iter().any(|url| !url.is_secure && !url.is_loopback()) {
+        if has_login && urls.iter().any(|url| !url.is_secure() && !url.is_loopback()) {
             output::note(
                 "warning: the login to the schema registry is sent without encryption; use https://",
             );
@@ -188,7 +189,7 @@ impl Registry {
         topic_subject: &str,
     ) -> Option<String> {
         let lookup = SchemaLookup::Id(found.id);
-        let has_context = self.urls.iter().any(|url| url.target.contains("/contexts/"));
+        let has_context = self.urls.iter().any(|url| url.target().contains("/contexts/"));
         if has_context || !matches!(found.id, SchemaId::Id(_)) {
             return None;
         }
@@ -223,7 +224,8 @@ impl Registry {
         lookup: &SchemaLookup,
         topic_subject: Option<&str>,
     ) -> Result<SchemaResponse, RegistryError> {
-        let query = topic_subject.map(|subject| format!("?subject={}", percent_encode(subject)));
+        let query =
+            topic_subject.map(|subject| format!("?subject={}", utf8_percent_encode(subject, ESCAPED)));
         self.request_path(&(lookup.path() + &query.unwrap_or_default()), lookup).await
     }
 
@@ -254,34 +256,40 @@ impl Registry {
         url: Url,
         lookup: &SchemaLookup,
     ) -> Result<T, RegistryError> {
-        let registry = format!("the schema registry at {}", url.authority);
+        let registry = format!("the schema registry at {}", url.authority());
         let outage = |what: &str| RegistryError::Outage(format!("{registry} {what}"));
         let mut request = url
-            .build_request(Method::GET)
+            .request(Method::GET, self.tls.as_deref(), REQUEST_TIMEOUT)
+            .timeout(REQUEST_TIMEOUT)
             .header(header::ACCEPT, "application/vnd.schemaregistry.v1+json, application/json");
         if let Some(login) = self.settings.authorization().map_err(RegistryError::Outage)? {
             request = request.header(header::AUTHORIZATION, login);
         }
-        let request = request
-            .body(Full::default())
-            .map_err(|_| outage("has an invalid character in its path or token"))?;
-        let sent =
-            url.send(self.tls.clone().filter(|_| url.is_secure), request, RESPONSE_BYTES_MAX, Duration::MAX);
-        let response = tokio::time::timeout(REQUEST_TIMEOUT, sent)
-            .await
-            .map_err(|_| outage(&format!("did not respond within {} s", REQUEST_TIMEOUT.as_secs())))?
-            .map_err(|error| outage(&describe_connection_error(&error)))?;
-        match response.status {
-            200 => serde_json::from_slice(&response.body).map_err(|_| {
+        let failed = |error: io::Error| match error.kind() {
+            io::ErrorKind::TimedOut => {
+                outage(&format!("did not respond within {} s", REQUEST_TIMEOUT.as_secs()))
+            }
+            _ => outage(&describe_connection_error(&error)),
+        };
+        let response = http::send(request).await.map_err(failed)?;
+        let status = response.status().as_u16();
+        // The body of a 404 says whether the schema or the path is unknown.
+        let body = match status {
+            200 | 404 => match http::read_body(response, RESPONSE_BYTES_MAX).await {
+                Err(error) if error.kind() == io::ErrorKind::TimedOut => return Err(failed(error)),
+                body => body.unwrap_or_default(),
+            },
+            _ => Vec::new(),
+        };
+        match status {
+            200 => serde_json::from_slice(&body).map_err(|_| {
                 let size = RESPONSE_BYTES_MAX >> 20;
                 RegistryError::Refused(format!(
                     "{registry} did not respond with a whole schema of at most {size} MiB: check its address"
                 ))
             }),
             // Older registries have no route for GUIDs.
-            404 if is_unknown_route(&response.body)
-                && !matches!(lookup, SchemaLookup::Id(SchemaId::Guid(_))) =>
-            {
+            404 if is_unknown_route(&body) && !matches!(lookup, SchemaLookup::Id(SchemaId::Guid(_))) => {
                 Err(outage("has no such path (HTTP status 404): check its address"))
             }
             404 => Err(RegistryError::NoSchema(format!("{registry} has no {lookup}"))),
@@ -333,7 +341,7 @@ fn is_unknown_route(body: &[u8]) -> bool {
     body["error_code"].as_u64().is_none_or(|code| code == 404)
 }
 
-fn describe_connection_error(error: &std::io::Error) -> String {
+fn describe_connection_error(error: &io::Error) -> String {
     let why = describe_io(error);
     let advice = match () {
         () if why.contains("UnknownIssuer") => {
@@ -343,7 +351,7 @@ fn describe_connection_error(error: &std::io::Error) -> String {
             "; set QUIRE_SCHEMA_REGISTRY_CERTIFICATE and QUIRE_SCHEMA_REGISTRY_KEY"
         }
         () if why.contains("corrupt message") => "; if it has no TLS, use http://",
-        () if error.kind() == std::io::ErrorKind::Unsupported => "; if it has TLS, use https://",
+        () if error.kind() == io::ErrorKind::Unsupported => "; if it has TLS, use https://",
         () => "",
     };
     format!("cannot be reached: {why}{advice}")
@@ -355,11 +363,11 @@ impl SchemaLookup {
             SchemaLookup::Id(id @ SchemaId::Id(_)) => format!("schemas/ids/{id}"),
             SchemaLookup::Id(guid) => format!("schemas/guids/{guid}"),
             SchemaLookup::Subject { name, version: None } => {
-                format!("subjects/{}/versions/latest", percent_encode(name))
+                format!("subjects/{}/versions/latest", utf8_percent_encode(name, ESCAPED))
             }
             // Old records may refer to a version that was soft-deleted since.
             SchemaLookup::Subject { name, version: Some(version) } => {
-                format!("subjects/{}/versions/{version}?deleted=true", percent_encode(name))
+                format!("subjects/{}/versions/{version}?deleted=true", utf8_percent_encode(name, ESCAPED))
             }
         }
     }
@@ -375,12 +383,4 @@ impl fmt::Display for SchemaLookup {
             }
         }
     }
-}
-
-fn percent_encode(segment: &str) -> String {
-    let encode = |byte: u8| match byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
-        true => char::from(byte).to_string(),
-        false => format!("%{byte:02X}"),
-    };
-    segment.bytes().map(encode).collect()
 }

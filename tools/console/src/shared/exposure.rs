@@ -6,6 +6,7 @@ use std::str::FromStr;
 
 use axum::http::HeaderMap;
 use axum::http::uri::Authority;
+use quire_base::http::Url;
 use quire_command::failure::Failure;
 
 use crate::access::header_text;
@@ -99,30 +100,19 @@ impl FromStr for PublicUrl {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<PublicUrl, &'static str> {
-        const EXPECTED: &str = "expected an address such as https://console.example.com";
-        let text = text.trim().to_ascii_lowercase();
-        let (scheme, rest) = text.trim_end_matches('/').split_once("://").ok_or(EXPECTED)?;
-        if rest.contains(['/', '?', '#']) {
+        let url = Url::parse(text.trim()).ok_or("expected an address such as https://console.example.com")?;
+        if !url.target().trim_end_matches('/').is_empty() {
             return Err(
                 "the console cannot be served below a path: give it a host name or a port of its own",
             );
         }
-        let authority = Authority::from_str(rest).map_err(|_| EXPECTED)?;
-        let (host, port) = (authority.host(), authority.port_u16());
-        if host.is_empty() || rest.contains('@') || port.is_none() && host != rest {
-            return Err(EXPECTED);
+        if !url.is_secure() && !url.is_loopback() {
+            return Err(
+                "passwords would not be encrypted: use https://, or http://localhost for a forwarded port",
+            );
         }
-        let default_port = match scheme {
-            "https" => 443,
-            "http" if is_loopback(host) => 80,
-            "http" => {
-                return Err(
-                    "passwords would not be encrypted: use https://, or http://localhost for a forwarded port",
-                );
-            }
-            _ => return Err(EXPECTED),
-        };
-        Ok(PublicUrl(format!("{scheme}://{}", if port == Some(default_port) { host } else { rest })))
+        let scheme = if url.is_secure() { "https" } else { "http" };
+        Ok(PublicUrl(format!("{scheme}://{}", url.authority())))
     }
 }
 

@@ -214,7 +214,7 @@ impl Target {
     async fn fetch_counters(&self, node: &Node) -> Result<Counters, FaultError> {
         let page =
             get(node.admin(), "/metrics", REPAIR_TIME_MAX).await.map_err(|source| self.io_error(source))?;
-        let metric = |name| match metric_in(page.body(), name) {
+        let metric = |name| match metric_in(&page.body, name) {
             Ok(value) => Ok(value as u64),
             Err(source) => Err(self.io_error(source)),
         };

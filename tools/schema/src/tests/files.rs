@@ -32,7 +32,7 @@ fn the_format_and_the_encoding_are_detected() {
     for (format, text) in texts {
         let marked = format!("\u{feff}{}", text.replace('\n', "\r\n"));
         let little: Vec<u8> = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
-        let big = text.encode_utf16().flat_map(u16::to_be_bytes).collect();
+        let big = marked.encode_utf16().flat_map(u16::to_be_bytes).collect();
         for bytes in [little, big, marked.into(), text.replace('\n', "\r").into()] {
             assert_eq!(load(&[("schema", bytes)]).map(|schema| schema.format()), Ok(format));
         }
@@ -78,6 +78,7 @@ fn errors_name_the_file_and_the_cause() {
     assert_fails(load(&[("a.avsc", " \n")]), "a.avsc: the file is empty");
     assert_fails(load(&[("a.avsc", "{\n,}")]), "line 2");
     assert_fails(load(&[("a.avsc", b"Obj\x01\xff")]), "not text");
+    assert_fails(load(&[("a.avsc", b"{\0}\0")]), "UTF-16 with a byte-order mark: save it as UTF-8");
     assert_fails(load(&[("a.json", r#"{"id":7}"#)]), "not a schema");
     assert_fails(load(&[("a.json", r#"{"type":"text"}"#)]), "not valid: field type");
     assert_fails(load(&[("a.proto", MAIN)]), "a.proto: the import shop/item.proto was not found");
