@@ -461,8 +461,8 @@ pub const HANDOVER_WAIT_MAX: Duration = Duration::from_secs(2);
 pub const HANDOVER_TIME_MAX: Duration = Duration::from_secs(8);
 /// The most events that the metadata keep. A further one replaces the oldest.
 pub const STORED_EVENTS_MAX: usize = 100;
-/// A partition of an internal topic gets more replicas at most this often.
-pub const INTERNAL_TOPICS_INTERVAL: Duration = Duration::from_millis(200);
+/// The controller adds replicas to a partition, or adjusts a topic's settings, at most this often.
+pub const TOPIC_MAINTENANCE_INTERVAL: Duration = Duration::from_millis(200);
 /// Segment size of the metadata log (bytes). Entries that a snapshot covers are deleted by whole segments.
 pub const METADATA_SEGMENT_BYTES: u64 = 4 * 1024 * 1024;
 /// Timeout of a metadata change, after which its outcome is unknown.

@@ -2,6 +2,8 @@
 //!
 //! The controller announces the change before it decides it. From then on, such batches are acknowledged only once every in-sync replica
 //! has them, and the controller waits until those replicas have the batches that were acknowledged earlier. Any successor then has all.
+//!
+//! A leader announces two changes to itself: its broker's stop, and its proposal to elect a follower with a longer log.
 
 use quire_engine::Time;
 use tokio::sync::mpsc;

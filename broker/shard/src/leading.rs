@@ -304,6 +304,12 @@ impl LeaderRole {
         for action in actions {
             match action {
                 LeaderAction::Respond(response) => self.respond_to_follow(core, link, request, response),
+                // The successor has this log as it is now, and keeps its own records at the later offsets. An announcement by the
+                // controller would come too late for the batches in between.
+                LeaderAction::Propose(ref proposal) if proposal.handover.is_some() => {
+                    self.begin_handover(now.time);
+                    self.run_action(core, action);
+                }
                 other => self.run_action(core, other),
             }
         }

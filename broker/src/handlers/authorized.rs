@@ -10,7 +10,9 @@
 use std::marker::PhantomData;
 use std::sync::Arc;
 
+use quire_protocol::topic_config::LEADER_ACKS;
 use quire_protocol::topic_config::TopicConfig;
+use quire_protocol::topic_config::archive::is_on;
 use quire_protocol::{
     LeaderEpoch, OFFSETS_TOPIC, Offset, PartitionIndex, TopicId, TopicPartition, is_internal_topic,
 };
@@ -71,6 +73,8 @@ pub(crate) struct AuthorizedTopic<'a, P> {
     id: TopicId,
     pub(crate) is_offsets_topic: bool,
     pub(crate) was_undeleted: bool,
+    /// Whether the topic has [`LEADER_ACKS`].
+    pub(crate) has_leader_acks: bool,
     purpose: PhantomData<P>,
 }
 
@@ -112,6 +116,7 @@ impl<'a, P: AuthorizedOperation> AuthorizedTopic<'a, P> {
             caller,
             id: found.id,
             was_undeleted: found.undeletion.is_some(),
+            has_leader_acks: is_on(&found.notes.inert, LEADER_ACKS),
             is_offsets_topic: name == OFFSETS_TOPIC,
             purpose: PhantomData,
         })

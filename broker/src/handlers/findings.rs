@@ -69,13 +69,15 @@ pub(crate) async fn dismiss(caller: &Caller, numbers: BTreeSet<u64>) -> Result<(
     Ok(())
 }
 
-/// A topic keeps its replication factor when brokers join.
+/// Finds the topics that keep their one replica when brokers join.
 fn find_single_replicas(image: &Image, is_visible: impl Fn(&str) -> bool) -> Option<Finding> {
     let replicas = image.remaining_brokers().min(REPLICAS_ADVISED);
     if replicas == 1 {
         return None;
     }
-    let single = image.topics().filter(|topic| topic.replicas == 1 && !is_internal_topic(&topic.name));
+    let single = image.topics().filter(|topic| {
+        topic.replicas == 1 && topic.pending_replicas().is_none() && !is_internal_topic(&topic.name)
+    });
     let names = Vec::from_iter(single.map(|topic| &*topic.name).filter(|name| is_visible(name)));
     let first = names.first()?;
 

@@ -34,7 +34,7 @@ use crate::traces::otlp::{Attribute, KIND_SERVER, Span};
 pub(crate) struct Appender<'a> {
     pub(crate) partition: WritablePartition<'a>,
     leader_epoch: LeaderEpoch,
-    acks: Acks,
+    pub(crate) acks: Acks,
     unknown_producer: UnknownProducerPolicy,
     /// The condition of a stream that carries one conditional batch.
     condition: Option<Box<ConditionalAttempt>>,

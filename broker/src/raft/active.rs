@@ -1,5 +1,5 @@
 //! The active controller's background work: it handles heartbeats, fences brokers whose sessions expire,
-//! elects preferred leaders, and adds replicas to internal topics.
+//! elects preferred leaders, and adds replicas to topics as brokers join.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use quire_engine::controller::brokers::clocks::{ClockStatus, Clocks};
 use quire_engine::controller::brokers::liveness::{self, Action, Input, Liveness};
 use quire_engine::controller::brokers::slowness::{Pace, SlowBrokers, SlownessLimits, TimesReport};
 use quire_engine::controller::image::BrokerState;
-use quire_engine::controller::partitions::internal_topics::{self, InternalTopics};
+use quire_engine::controller::partitions::maintenance::{self, TopicMaintenance};
 use quire_engine::controller::partitions::preferred::{self, ElectionRateLimit, PreferredLeaders};
 use quire_engine::controller::proposals::RaftTerm;
 use quire_engine::controller::{Image, Record, Request};
@@ -174,7 +174,7 @@ pub(super) async fn run_when_active(node: Arc<Node>, mut heartbeats: mpsc::Recei
 struct ActiveMachines {
     liveness: Liveness,
     preferred: Option<PreferredLeaders>,
-    internal: InternalTopics,
+    maintenance: TopicMaintenance,
 }
 
 /// The state machine that a proposal came from.
@@ -182,7 +182,7 @@ struct ActiveMachines {
 enum ProposalSource {
     Broker(BrokerId),
     PreferredLeaders,
-    InternalTopics,
+    TopicMaintenance,
 }
 
 enum Event {
@@ -209,21 +209,21 @@ impl ActiveMachines {
         ActiveMachines {
             liveness: Liveness::new(now, settings.session, Arc::clone(image), predecessor),
             preferred: settings.leader_return.map(preferred),
-            internal: InternalTopics::new(now, limits::INTERNAL_TOPICS_INTERVAL, Arc::clone(image)),
+            maintenance: TopicMaintenance::new(now, limits::TOPIC_MAINTENANCE_INTERVAL, Arc::clone(image)),
         }
     }
 
     fn deadline(&self) -> Option<Time> {
         let preferred = self.preferred.as_ref().and_then(EventMachine::deadline);
-        [self.liveness.deadline(), preferred, self.internal.deadline()].into_iter().flatten().min()
+        [self.liveness.deadline(), preferred, self.maintenance.deadline()].into_iter().flatten().min()
     }
 
     /// Passes an event to all machines, and returns their proposals.
     fn handle(&mut self, now: Time, event: Event) -> Vec<(ProposalSource, Request)> {
-        let of_internal = match &event {
-            Event::Image(image) => internal_topics::Input::Image(Arc::clone(image)),
-            Event::Completed(ProposalSource::InternalTopics, _) => internal_topics::Input::Completed,
-            _ => internal_topics::Input::TimePassed,
+        let of_maintenance = match &event {
+            Event::Image(image) => maintenance::Input::Image(Arc::clone(image)),
+            Event::Completed(ProposalSource::TopicMaintenance, _) => maintenance::Input::Completed,
+            _ => maintenance::Input::TimePassed,
         };
         let of_leaders = match &event {
             Event::Image(image) => preferred::Input::Image(Arc::clone(image)),
@@ -243,14 +243,14 @@ impl ActiveMachines {
         if let Some(preferred) = &mut self.preferred {
             preferred.handle(now, of_leaders, &mut elections);
         }
-        self.internal.handle(now, of_internal, &mut changes);
+        self.maintenance.handle(now, of_maintenance, &mut changes);
         let about_broker =
             |Action::Propose { broker, request }: Action| (ProposalSource::Broker(broker), request);
         let about_leaders = |preferred::Action::Propose(request)| (ProposalSource::PreferredLeaders, request);
-        let about_internal =
-            |internal_topics::Action::Propose(request)| (ProposalSource::InternalTopics, request);
+        let about_maintenance =
+            |maintenance::Action::Propose(request)| (ProposalSource::TopicMaintenance, request);
         let proposals = actions.into_iter().map(about_broker).chain(elections.into_iter().map(about_leaders));
-        proposals.chain(changes.into_iter().map(about_internal)).collect()
+        proposals.chain(changes.into_iter().map(about_maintenance)).collect()
     }
 }
 
@@ -304,7 +304,7 @@ async fn propose(node: Arc<Node>, source: ProposalSource, request: Request) -> (
         }
         Request::Reassign(asked) => {
             let partition = node.image.borrow().partition_name(asked.partition);
-            tracing::info!(partition, replicas = ?asked.replicas, "an internal topic gets more replicas");
+            tracing::info!(partition, replicas = ?asked.replicas, "a partition gets more replicas");
             None
         }
         _ => None,

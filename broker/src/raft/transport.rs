@@ -59,7 +59,7 @@ impl Transport for Peers {
             {
                 tracing::warn!(
                                    broker = leader.0, %error,
-                                   "a leader has not confirmed its handover in time: its last records with acks=1 may be lost"
+                                   "a leader has not confirmed its handover in time: its last records with acks=leader may be lost"
                 );
             }
         })

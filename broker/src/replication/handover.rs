@@ -1,9 +1,12 @@
-//! The leader's end of the request with which the controller announces a planned change of leader.
+//! Announces a planned change of leader to this broker's partitions: at the controller's request, or before the broker stops.
+
+use std::time::Duration;
 
 use quire_protocol::rpc::peer::{HandoverResponse, response};
 use quire_protocol::{ErrorCode, PartitionIndex, TopicId, TopicPartition, limits};
-use quire_shard::LatePartitions;
-use tokio::time::timeout;
+use quire_shard::{LatePartitions, Router};
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
 
 use crate::peers::{Peers, failure, request_kind};
 
@@ -18,4 +21,27 @@ pub(crate) fn serve(peers: &Peers, partitions: LatePartitions) {
         }
         response::Body::Handover(HandoverResponse {})
     });
+}
+
+/// Announces this broker's stop, and waits up to `time` for the in-sync replicas to copy the acknowledged records. The announcement is
+/// repeated until the result is dropped.
+///
+/// The controller announces only the leaderships that it moves during the drain. The others move when the broker is fenced, which may be
+/// as late as the next start of the cluster.
+pub(crate) async fn announce_stop(router: Router, time: Duration) -> JoinSet<()> {
+    if timeout(time.min(limits::HANDOVER_WAIT_MAX), router.announce_handover(None)).await.is_err() {
+        tracing::warn!(
+            "the in-sync replicas have not caught up in time: the last records with acks=leader may be lost"
+        );
+    }
+
+    let mut repetition = JoinSet::new();
+    repetition.spawn(async move {
+        loop {
+            // The announcement takes effect at once. Only the wait for the replicas ends here.
+            let _ = timeout(Duration::ZERO, router.announce_handover(None)).await;
+            sleep(limits::HANDOVER_TIME_MAX / 2).await;
+        }
+    });
+    repetition
 }

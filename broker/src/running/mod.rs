@@ -48,6 +48,7 @@ use crate::listeners::kafka::{self, KafkaServer};
 use crate::listeners::native::{NativeListener, NativeServer};
 use crate::metrics::Metrics;
 use crate::progress::{StartPhase, StartProgress};
+use crate::replication::handover::announce_stop;
 use crate::shutdown::{ActiveCount, ShutdownReport, StopBudget, StopSignal, Stopping};
 use crate::tls::clients;
 use crate::tls::token::JoinToken;
@@ -259,6 +260,8 @@ impl Running {
         let budget = StopBudget::start(context.settings.broker.drain);
         let connections = context.client_connections.count();
         tracing::info!(connections, "shutting down");
+        let announcement =
+            announce_stop(context.partitions.router().clone(), budget.handover_time_left()).await;
         // Move leaderships while the broker still serves, so that clients can follow.
         if handover == Handover::Leaderships {
             logs.cluster.drain(budget).await;
@@ -274,6 +277,7 @@ impl Running {
             server.close().await;
         }
         native.close(budget.closing_message_timeout()).await;
+        drop(announcement);
         // After the last request, and before the logs and the connections to other brokers close.
         if let Some(audit) = writers.audit {
             audit.finish(budget).await;

@@ -55,8 +55,7 @@ async fn connect() -> anyhow::Result<Client> {
 /// Creates both topics unless they exist. They are read by key, and keep their records forever.
 async fn create_topics(client: &Client) -> anyhow::Result<()> {
     for name in [events::ORDERS, events::INVOICES] {
-        let topic =
-            NewTopic::with_defaults(name).config("key.index.enable", "true").config("retention.ms", "-1");
+        let topic = NewTopic::with_defaults(name).config("key.index.enable", "true");
         while let Err(error) = client.admin().create_topic(topic.clone()).await {
             match error.code() {
                 Some(ErrorCode::TopicAlreadyExists) => break,

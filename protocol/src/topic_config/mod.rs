@@ -25,6 +25,8 @@ pub const DELETION_PROTECTION: &str = "deletion.protection.enable";
 /// The effect of [`DELETION_PROTECTION`], for users.
 pub const DELETION_PROTECTION_DOC: &str =
     "true: the topic refuses deletion, trims, and settings that would delete its records.";
+/// The setting that gives Kafka's `acks=1` its meaning in Kafka. Without it, such batches are acknowledged as with `acks=all`.
+pub const LEADER_ACKS: &str = "leader.acks.enable";
 /// The replicas whose broker's leader throttle applies while they lead.
 pub const THROTTLED_LEADERS: &str = "leader.replication.throttled.replicas";
 /// The replicas whose broker's follower throttle applies while they catch up.

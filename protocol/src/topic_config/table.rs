@@ -5,9 +5,9 @@ use std::time::Duration;
 use super::setting::{Effect, InKafka, Setting, noted, parsed};
 use super::values::Values;
 use super::{
-    CleanupPolicy, DELETION_PROTECTION, DELETION_PROTECTION_DOC, KEY_INDEX, LONG_MAX, MESSAGE_BYTES_MIN,
-    MILLION, MessageTimestampType, SEGMENT_MS_MIN, Sync, THROTTLED_FOLLOWERS, THROTTLED_LEADERS, archive,
-    parse_flag, parse_in_range, parse_or_unlimited, parse_ratio,
+    CleanupPolicy, DELETION_PROTECTION, DELETION_PROTECTION_DOC, KEY_INDEX, LEADER_ACKS, LONG_MAX,
+    MESSAGE_BYTES_MIN, MILLION, MessageTimestampType, SEGMENT_MS_MIN, Sync, THROTTLED_FOLLOWERS,
+    THROTTLED_LEADERS, archive, parse_flag, parse_in_range, parse_or_unlimited, parse_ratio,
 };
 use crate::{dead_letter, limits};
 
@@ -84,7 +84,13 @@ pub const SETTINGS: &[Setting] = &[
         |c| c.has_key_index.to_string(),
     )
     .doc("true: each replica keeps an index by key, for reading one key and for appends with a condition on a key. It \
-          costs disk space and some work for each record. Partitions cannot be added while it is on."),
+          costs disk space and some work for each record. Partitions cannot be added while it is on. An inherited \
+          retention becomes unlimited, so that each key's history stays whole."),
+    noted(LEADER_ACKS, "false", Values::Flag)
+        .effect(Effect::Always)
+        .doc("true: the leader acknowledges Kafka's acks=1 without waiting for the followers, so a failover can lose \
+              acknowledged records. false: acks=1 is answered as acks=all is.")
+        .kafka(InKafka::Absent),
     noted(THROTTLED_LEADERS, "", Values::Replicas)
         .effect(Effect::Throttle)
         .doc("The replicas to which the brokers' throttle rates apply.")

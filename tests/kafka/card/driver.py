@@ -31,6 +31,8 @@ Both directions carry one JSON object a line, with the `id` of the job. Bytes ar
     delete_topic, delete_group
 
 Any job may have `access`: the settings for TLS and SASL, in the form that `config_for` names in clients.py.
+With `unconfigured`, `produce` and `join` take no other arguments, and keep the library's defaults. The drivers of confluent-kafka,
+aiokafka, Java and sarama have it.
 """
 import collections
 import contextlib
@@ -89,9 +91,12 @@ class Job(contextlib.AbstractContextManager["Job"]):
         driver.write([{"id": self.id} | arguments])
 
     def __exit__(self, has_failed: object, *_: object) -> None:
-        self.driver.write([{"id": self.id}])
+        self.end()
         if not has_failed:
             self.wait("the job to end", lambda: self.events["done"])
+
+    def end(self) -> None:
+        self.driver.write([{"id": self.id}])
 
     def note(self, event: str, data: Any) -> None:
         with self.driver.changed:

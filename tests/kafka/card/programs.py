@@ -18,6 +18,7 @@ from programs import (
     rewinding,
     stalling,
     throttling,
+    unconfigured,
     undoing,
 )
 from programs.exactly_once import connect, flink, streams
@@ -357,5 +358,13 @@ PROGRAMS = [
         logins.config_command,
         logins.manage_user,
         SecuredCluster,
+    ),
+    Program(
+        "unconfigured",
+        "librdkafka 2.16, Apache's kafka-clients 4.4.0, sarama 1.62.0, aiokafka 0.14.0 and the Rust client, with their defaults",
+        "lose and skip no acknowledged record through cut links, kills and stops of the whole cluster",
+        unconfigured.install,
+        unconfigured.keep_records,
+        unconfigured.NoBrokers,
     ),
 ]

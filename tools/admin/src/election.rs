@@ -36,6 +36,8 @@ pub struct Election {
 pub struct ElectionJson<'a> {
     leader: Option<u32>,
     lost: Option<Vec<RangeJson>>,
+    /// An unknown number of records from this offset on may be lost too. Null if the partition's end is known.
+    unknown_from: Option<u64>,
     replicas: Option<Vec<CandidateJson<'a>>>,
     warnings: Vec<String>,
 }
@@ -89,27 +91,7 @@ impl Election {
             ("log", Align::Left),
         ]);
         plan.replicas.iter().for_each(|replica| table.row(candidate_row(replica)));
-        let loss = match plan.lost.is_empty() {
-            true => "no record is known to be lost".to_owned(),
-            false => format!(
-                "{} would be lost (offsets {})",
-                counted(count_offsets(&plan.lost), "record"),
-                format_ranges(&plan.lost)
-            ),
-        };
-        let is_unknown = |replica: &ElectionCandidate| {
-            replica.error.is_some() || replica.is_damaged && replica.intact.is_empty()
-        };
-        let starts_empty = !self.is_archived
-            && plan.lost.is_empty()
-            && plan.replicas.iter().all(|replica| replica.intact.is_empty());
-        let outcome = match plan.replicas.iter().any(is_unknown) {
-            true if starts_empty => {
-                " with an empty log, so all records of the partition would be lost".to_owned()
-            }
-            true => format!(", and {loss}; replicas that are lost or were not read may have had more"),
-            false => format!(", and {loss}"),
-        };
+        let outcome = describe_loss(plan, self.is_archived);
         let warnings =
             String::from_iter(plan.replicas.iter().filter_map(|replica| truncation_warning(plan, replica)));
         let table = table.render(palette);
@@ -140,7 +122,8 @@ impl Election {
         });
         let lost = plan.map(|plan| ranges(&plan.lost));
         let warnings = self.side_effects().iter().map(|effect| effect.trim_end().to_owned()).collect();
-        ElectionJson { leader: plan.map(|plan| plan.leader.0), lost, replicas, warnings }
+        let unknown_from = plan.and_then(unknown_loss_start).map(|offset| offset.0);
+        ElectionJson { leader: plan.map(|plan| plan.leader.0), lost, unknown_from, replicas, warnings }
     }
 
     /// Lists the consequences besides the lost offsets. They apply without a known loss too, because no replica may know of it.
@@ -156,6 +139,45 @@ impl Election {
         effects.extend((self.is_compacted && self.is_archived).then_some(gap_warning.as_str()));
         effects.into_iter().map(str::to_owned).collect()
     }
+}
+
+/// Continues the sentence that names the new leader.
+fn describe_loss(plan: &ElectionPlan, is_archived: bool) -> String {
+    let known = format!(
+        "{} would be lost (offsets {})",
+        counted(count_offsets(&plan.lost), "record"),
+        format_ranges(&plan.lost)
+    );
+    let Some(from) = unknown_loss_start(plan) else { return format!(", and {known}") };
+    if !plan.lost.is_empty() {
+        return format!(", and {known}, and an unknown number from offset {from}");
+    }
+
+    let is_empty = plan.replicas.iter().all(|replica| replica.intact.is_empty());
+    match (is_empty, is_archived) {
+        (true, false) => " with an empty log, so all records of the partition would be lost".to_owned(),
+        (true, true) => ", and records would be lost: an unknown number from the archive's end".to_owned(),
+        (false, _) => format!(", and records may be lost: an unknown number from offset {from}"),
+    }
+}
+
+/// Returns the offset from which an unknown number of records may be lost, if the logs do not show where the partition ended.
+///
+/// The end counts as known only if every replica was read, and one has intact records up to the end of the known loss.
+/// If the logs show no loss at all, the acknowledged records that every replica may lack are at the end.
+fn unknown_loss_start(plan: &ElectionPlan) -> Option<Offset> {
+    let is_unknown = |replica: &ElectionCandidate| {
+        replica.error.is_some() || replica.is_damaged && replica.intact.is_empty()
+    };
+    let end_of = |ranges: &[Range<Offset>]| ranges.last().map_or(Offset::ZERO, |last| last.end);
+    let lost_end = end_of(&plan.lost);
+    let has_intact_end = plan.replicas.iter().any(|replica| end_of(&replica.intact) >= lost_end);
+    if !plan.lost.is_empty() && has_intact_end && !plan.replicas.iter().any(is_unknown) {
+        return None;
+    }
+
+    let leader = plan.replicas.iter().find(|replica| replica.broker == plan.leader)?;
+    Some(end_of(&leader.intact).max(lost_end))
 }
 
 /// Explains how to save the records that this replica would truncate when it follows the new leader.

@@ -154,10 +154,8 @@ impl Cluster {
         }
         if self.added > 0 {
             let added = counted(self.added as u64, "broker");
-            let replicas = self.members.len().min(3);
             output::note(&format!(
-                "{added} joined permanently; existing topics get more replicas with: {}",
-                advice!("topic alter TOPIC --replicas {}", replicas)
+                "{added} joined permanently; topics without a chosen replica count get more replicas"
             ));
         }
     }

@@ -5,7 +5,7 @@ use quire_test_support::block_until;
 use serde_json::Value;
 
 use crate::dev_console::{Browser, read_all};
-use crate::support::{Dev, Home, dev_args};
+use crate::support::{Dev, Home, dev_args, path};
 
 fn brokers(dev: &Dev) -> &[Value] {
     dev.ready["brokers"].as_array().expect("it lists its brokers")
@@ -50,10 +50,30 @@ fn ephemeral_cluster_starts_ready_and_leaves_no_data() {
 }
 
 #[test]
+fn topics_without_a_chosen_replica_count_grow_with_the_cluster() {
+    let dev = Dev::start_in(Home::new(), &[]);
+    dev.home.stdout(&["topic", "create", "created"]);
+    dev.home.run_with_stdin(&["produce", "created"], "a\nb\n");
+    let file =
+        dev.home.file("cluster.toml", "topics = [{ name = 'applied' }, { name = 'chosen', replicas = 1 }]");
+    dev.home.stdout(&["apply", path(&file)]);
+
+    let dev = Dev::start_in(dev.stop().0, &["--brokers", "3"]);
+    assert_three_are_ready(&dev);
+    for (topic, counts) in [
+        ("created", "3 replicas   min.insync.replicas 2"),
+        ("applied", "3 replicas   min.insync.replicas 2"),
+        ("chosen", "1 replica "),
+    ] {
+        block_until(counts, || dev.home.stdout(&["topic", "describe", topic]).contains(counts));
+    }
+}
+
+#[test]
 #[ignore = "slow; the gate runs it in cli-tests"]
 fn a_broker_grows_into_a_cluster_that_restarts_on_its_data_and_does_not_shrink() {
     let dev = Dev::start_in(Home::new(), &[]);
-    dev.create_topic("orders", "3");
+    dev.home.stdout(&["topic", "create", "orders", "--partitions", "3", "--replicas", "1"]);
     dev.home.run_with_stdin(&["produce", "orders"], "a\nb\n");
 
     let dev = Dev::start_in(dev.stop().0, &["--brokers", "3"]);

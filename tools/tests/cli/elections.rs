@@ -141,6 +141,8 @@ fn the_status_explains_an_outage_after_all_replicas_crash_with_interval_syncs() 
     block_until("each replica names the setting, and no broker to start", || {
         three.home.stdout_unchecked(&words("cluster status")).matches(advice).count() == 3
     });
+    let shown = three.home.stdout_unchecked(&words("topic elect orders --unclean 0 --dry-run"));
+    assert!(shown.contains("records may be lost: an unknown number from offset 1\n"), "{shown}");
     three.home.stdout_unchecked(&words("cluster elect --yes"));
     three.dismiss_event("unclean-election");
     assert_eq!(three.home.stdout(&words("consume orders --no-follow")), "first\n");

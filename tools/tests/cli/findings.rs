@@ -95,9 +95,9 @@ fn an_event_fails_the_status_and_outlasts_restarts_until_it_is_dismissed() {
 
 #[test]
 #[ignore = "slow; the gate runs it in cli-tests"]
-fn a_topic_from_before_the_cluster_grew_is_named_until_it_has_replicas() {
+fn a_topic_that_keeps_one_replica_in_a_grown_cluster_is_named_until_it_has_more() {
     let dev = Dev::start_in(Home::new(), &[]);
-    dev.create_topic("old", "1");
+    dev.home.stdout(&words("topic create old --replicas 1"));
     let dev = Dev::start_in(dev.stop().0, &["--brokers", "3"]);
     let status = dev.home.stdout(&words("cluster status"));
     assert!(status.starts_with("all well\n") && status.contains("only one replica: old: "), "{status}");

@@ -85,15 +85,11 @@ fn cluster_recovers_from_one_surviving_broker() {
     }
     three.add_broker(3);
     let home = &three.home;
-    let new = home.status(&[])["brokers"][1]["broker"].clone();
-    home.stdout(&["topic", "reassign", "orders", "0", "--replicas", &format!("3,{new}")]);
     block_until("the new broker has it too", || {
         home.json(&["topic", "describe", "orders", "--json"])[0]["partitions"][0]["in_sync_replicas"]
             .as_array()
             .is_some_and(|in_sync| in_sync.len() == 2)
     });
-    home.stdout(&["topic", "alter", "orders", "--replicas", "2"]);
-    home.stdout(&["topic", "alter", "orders", "--config", "min.insync.replicas=2"]);
     home.run_with_stdin(&["produce", "orders"], numbered(0..100));
 }
 

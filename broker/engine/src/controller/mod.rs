@@ -160,7 +160,7 @@ impl Controller {
             }
             Request::Reassign(request) => {
                 let id = request.partition;
-                let records = reassignment::reassign(image, request)?;
+                let records = reassignment::decide_request(image, request)?;
                 Ok(self.partition_decision(id, records))
             }
             Request::ElectPreferred { partitions } => {

@@ -1,8 +1,9 @@
 //! Batches with `acks = leader` around a planned change of leader.
 
+use quire_protocol::replicate::Follow;
 use tokio::sync::mpsc;
 
-use super::leaderships::leader_assignment;
+use super::leaderships::{OTHER, follow_request, leader_assignment};
 use super::*;
 
 /// Returns a channel that closes when the controller may go on.
@@ -60,6 +61,22 @@ fn an_announcement_holds_for_a_leadership_that_begins_later() {
     rig.catch_up_follower(3, 3);
     rig.run_round([]);
     assert_eq!(stream.take_offsets(), [Ok(1)]);
+}
+
+#[test]
+fn a_leader_that_proposes_a_follower_with_a_longer_log_holds_back_acknowledgements() {
+    let mut rig = Rig::with_first_record(TopicConfig::default());
+    let mut assignment = leader_assignment(2, &[OTHER]);
+    assignment.membership.in_sync.remove(&OTHER);
+    rig.assign(assignment);
+    let mut stream = Stream::new(Acks::Leader);
+    rig.produce_and_run(&stream, "on both");
+    assert_eq!(stream.take_offsets(), [Ok(1)]);
+
+    let follow = Follow { offer: Some(Offset::ZERO), ..follow_request(2, 2, Offset(2)) };
+    rig.apply_and_run(Event::Follow { link: Arc::new(Downlink::new(OTHER)), follow });
+    rig.produce_and_run(&stream, "the successor has another record at this offset");
+    assert_eq!(stream.take_offsets(), []);
 }
 
 #[test]

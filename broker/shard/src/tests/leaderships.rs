@@ -6,7 +6,7 @@ use quire_protocol::replicate::{Follow, FollowerMessage, LeaderMessage, Progress
 use super::*;
 use crate::feed::{Feed, Next, Requests};
 
-const OTHER: BrokerId = BrokerId(1);
+pub(super) const OTHER: BrokerId = BrokerId(1);
 const THIRD_BROKER: BrokerId = BrokerId(2);
 
 pub(super) fn leader_assignment(leader_epoch: u32, replicas: &[BrokerId]) -> Assignment {
@@ -18,7 +18,7 @@ pub(super) fn leader_assignment(leader_epoch: u32, replicas: &[BrokerId]) -> Ass
     assignment
 }
 
-fn follow_request(leader_epoch: u32, last_epoch: u32, end: Offset) -> Follow {
+pub(super) fn follow_request(leader_epoch: u32, last_epoch: u32, end: Offset) -> Follow {
     Follow {
         slot: 1,
         partition: PARTITION,

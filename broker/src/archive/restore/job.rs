@@ -272,13 +272,17 @@ impl RestoreJob {
     pub(super) fn creation_records(&self, topic: &CatalogTopic, heads: Heads) -> [Record; 2] {
         let CatalogTopic { id, name, replicas, settings, inert, inherited, created_at, creator, partitions } =
             topic.clone();
+        let mut notes = ConfigNotes { inert, inherited, is_auto_created: false };
+        if self.options.replicas.is_some() {
+            notes.set_uncapped_replicas(None);
+        }
         let creation = Record::TopicCreated {
             id,
             name,
             replicas: self.options.replicas.unwrap_or(replicas),
             partitions: unplaced_partitions(partitions.into_iter().map(|it| it.leader_epoch)),
             config: settings,
-            notes: ConfigNotes { inert, inherited, is_auto_created: false },
+            notes,
             created_at,
             creator,
             origin: None,

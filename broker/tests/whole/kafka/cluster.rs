@@ -196,7 +196,14 @@ async fn clients_follow_a_change_of_leader() -> Result<()> {
     let response = client.call(12, &metadata_request(TOPIC, false)).await?;
     assert_eq!(response.brokers.len(), 2);
     assert_eq!(&response.topics[0].partitions[0].offline_replicas[..], &[BrokerId(3)][..]);
-    let response = client.call(9, &produce_request(9, id, 1, batch(9000, &["early"]))).await?;
+    let with_acks_1 = produce_request(9, id, 1, batch(9000, &["early"]));
+    let response = client.call(9, &with_acks_1).await?;
+    assert_eq!(
+        response.responses[0].partition_responses[0].error_code, 19,
+        "acks=1 is answered as acks=all is"
+    );
+    client.alter_configs(&["min.insync.replicas=3".to_owned(), "leader.acks.enable=true".to_owned()]).await?;
+    let response = client.call(9, &with_acks_1).await?;
     assert_eq!(response.responses[0].partition_responses[0].base_offset, 2);
     assert_eq!((client.list_offset(7, -1).await?.1, client.list_offset(7, -3).await?), (2, (0, 0, 1, 1)));
     assert_eq!((client.fetch(3).await?.error_code, client.fetch(4).await?.error_code), (0, 1));

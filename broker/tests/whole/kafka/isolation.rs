@@ -32,6 +32,7 @@ use crate::support::{RawClient, TestBroker};
 const OFFSET_OUT_OF_RANGE: i16 = 1;
 const LEADER_NOT_AVAILABLE: i16 = 5;
 const NOT_LEADER: i16 = 6;
+const REQUEST_TIMED_OUT: i16 = 7;
 const COORDINATOR_NOT_AVAILABLE: i16 = 15;
 const NOT_COORDINATOR: i16 = 16;
 const OFFSET_NOT_AVAILABLE: i16 = 78;
@@ -194,7 +195,7 @@ async fn isolated_broker_redirects_clients_until_it_reconnects() -> Result<()> {
     assert_eq!(connect().await?.describe_producers(&[0]).await?[0].error_code, NOT_LEADER);
     assert_eq!(connect().await?.describe_quorum(2).await?.error_code, 7, "clients retry a timeout");
 
-    // With acks=1 the record would be acknowledged, and truncated when the broker returns.
+    // The record would be truncated when the broker returns.
     let response = connect().await?.call(13, &produce_request(13, shared, 1, batch(1, &["lost"]))).await?;
     let rejected = &response.responses[0].partition_responses[0];
     assert_eq!((rejected.error_code, rejected.current_leader.leader_id.0), (NOT_LEADER, -1));
@@ -266,6 +267,7 @@ async fn a_leader_with_an_unconfirmed_end_answers_fetches_with_codes_that_all_cl
     .await?;
     let mut client = Client::connect(&brokers[0]).await?;
     let topic = client.create_topic_on(TOPIC, &[1, 2, 3]).await?;
+    client.alter_configs(&["leader.acks.enable=true".to_owned()]).await?;
     assert_eq!(client.produce_one(topic).await?, 0);
     assert_eq!(client.fetch(3).await?.error_code, OFFSET_OUT_OF_RANGE, "the end is still confirmed");
 
@@ -279,6 +281,60 @@ async fn a_leader_with_an_unconfirmed_end_answers_fetches_with_codes_that_all_cl
     assert_eq!((at_log_end.error_code, at_log_end.high_watermark), (0, 1));
     assert_eq!(client.fetch(3).await?.error_code, NOT_LEADER, "a successor may have the offset");
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_that_is_cut_off_does_not_acknowledge_acks_1() -> Result<()> {
+    let is_cut = Arc::new(AtomicBool::new(false));
+    let brokers = start(
+        3,
+        |index, builder| if index == 0 { builder.sockets(cuttable_sockets(&is_cut)) } else { builder },
+    )
+    .await?;
+    let mut client = Client::connect(&brokers[0]).await?;
+    let topic = client.create_topic_on(TOPIC, &[1, 2, 3]).await?;
+    assert_eq!(client.produce_one(topic).await?, 0);
+
+    is_cut.store(true, Ordering::Relaxed);
+    let request = produce_request(13, topic, 1, batch(1, &["only on the leader"])).with_timeout_ms(100);
+    let response = client.call(13, &request).await?;
+    assert_eq!(response.responses[0].partition_responses[0].error_code, REQUEST_TIMED_OUT);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_stopping_leader_waits_for_its_followers_although_the_topic_has_leader_acks() -> Result<()> {
+    let is_cut = Arc::new(AtomicBool::new(false));
+    let mut brokers = start(
+        3,
+        |index, builder| if index == 0 { builder.sockets(cuttable_sockets(&is_cut)) } else { builder },
+    )
+    .await?;
+    let mut client = Client::connect(&brokers[0]).await?;
+    let topic = client.create_topic_on(TOPIC, &[1, 2, 3]).await?;
+    client.alter_configs(&["leader.acks.enable=true".to_owned()]).await?;
+    assert_eq!(client.produce_one(topic).await?, 0);
+
+    is_cut.store(true, Ordering::Relaxed);
+    let request = produce_request(13, topic, 1, batch(1, &["only on the leader"]));
+    assert_eq!(client.call(13, &request).await?.responses[0].partition_responses[0].error_code, 0);
+
+    // No controller announces this stop. The link returns once the stop has begun.
+    let mut stop = Box::pin(brokers.remove(0).broker.shutdown_without_handover());
+    assert!(timeout(limits::HANDOVER_WAIT_MAX / 10, &mut stop).await.is_err(), "the followers lack a record");
+    is_cut.store(false, Ordering::Relaxed);
+    stop.await;
+
+    wait_until("a successor has the record", async || {
+        for broker in &brokers {
+            let data = Client::connect(broker).await?.fetch(1).await?;
+            if data.error_code == 0 && record_values(&data)? == ["only on the leader"] {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    })
+    .await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

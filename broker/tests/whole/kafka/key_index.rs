@@ -92,7 +92,11 @@ async fn the_setting_is_described_to_kafkas_clients_and_is_no_override_for_relea
     assert_eq!(kafka.call(3, &create_partitions_request(2)).await?.results[0].error_code, INVALID_PARTITIONS);
 
     let described = describe_topic(&RawClient::connect(&broker.broker).await?).await?;
-    assert!(described.overrides.is_empty() && described.has_key_index);
+    assert!(described.overrides.keys().eq(["retention.ms"]) && described.has_key_index);
+    assert_eq!(
+        (&*described.overrides["retention.ms"], &*described.inherited),
+        ("-1", &["retention.ms".to_owned()][..])
+    );
 
     kafka.alter_configs(&["key.index.enable=false".to_owned()]).await?;
     assert_eq!(kafka.call(3, &create_partitions_request(2)).await?.results[0].error_code, 0);

@@ -30,12 +30,18 @@ public class Driver {
         return config;
     }
 
+    static boolean isUnconfigured(Job job) {
+        return job.arguments().path("unconfigured").asBoolean();
+    }
+
     static Void produce(Job job) throws Exception {
         var config = common(job);
-        config.put("client.id", job.topic());
-        config.put("acks", job.get("acks").asText());
-        config.put("compression.type", job.get("codec").asText());
-        config.put("enable.idempotence", job.get("idempotent").asBoolean());
+        if (!isUnconfigured(job)) {
+            config.put("client.id", job.topic());
+            config.put("acks", job.get("acks").asText());
+            config.put("compression.type", job.get("codec").asText());
+            config.put("enable.idempotence", job.get("idempotent").asBoolean());
+        }
         boolean isTransactional = job.get("do").asText().equals("transact");
         if (isTransactional) config.put("transactional.id", job.topic());
         try (var producer = new KafkaProducer<>(config, new ByteArraySerializer(), new ByteArraySerializer())) {
@@ -133,7 +139,18 @@ public class Driver {
         return null;
     }
 
+    static Void joinUnconfigured(Job job) throws Exception {
+        var config = common(job);
+        config.put("group.id", job.topic());
+        try (var consumer = new KafkaConsumer<>(config, new ByteArrayDeserializer(), new ByteArrayDeserializer())) {
+            consumer.subscribe(List.of(job.topic()));
+            read(job, consumer, offsets -> {});
+        }
+        return null;
+    }
+
     static Void join(Job job) throws Exception {
+        if (isUnconfigured(job)) return joinUnconfigured(job);
         var config = common(job);
         boolean isClassic = job.get("protocol").asText().equals("classic");
         config.putAll(Map.of("group.id", job.topic(), "auto.commit.interval.ms", 1000));

@@ -40,8 +40,10 @@ async def produce(job):
             call = getattr(producer, f"{name}_transaction")()
         asyncio.run_coroutine_threadsafe(call, loop).result()
 
-    codec, records, loop = None if job.codec == "none" else job.codec, job.records(step), asyncio.get_running_loop()
-    given = {"acks": job.acks, "compression_type": codec, "enable_idempotence": job.idempotent}
+    records, loop, given = job.records(step), asyncio.get_running_loop(), {}
+    if not job.unconfigured:
+        codec = None if job.codec == "none" else job.codec
+        given = {"acks": job.acks, "compression_type": codec, "enable_idempotence": job.idempotent}
     async with AIOKafkaProducer(**common(job), **given, transactional_id=job.transactional_id()) as producer:
         if job.transactional_id():
             job.emit("stepped", None)
@@ -64,6 +66,11 @@ async def consume(job):
 
 
 async def join(job):
+    if job.unconfigured:
+        async with AIOKafkaConsumer(job.topic, **common(job), group_id=job.topic) as consumer:
+            await read(job, consumer)
+        return
+
     consumer = AIOKafkaConsumer(
         **common(job),
         group_id=job.topic,

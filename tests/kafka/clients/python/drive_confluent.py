@@ -14,9 +14,15 @@ def common(job):
     return {"bootstrap.servers": job.brokers, "client.id": job.topic, "reconnect.backoff.max.ms": 500} | job.access
 
 
-def produce(job):
+def new_producer(job: Job) -> Any:
+    if job.unconfigured:
+        return Producer({"bootstrap.servers": job.brokers})
     given = {"acks": job.acks, "compression.type": job.codec, "enable.idempotence": job.idempotent}
-    producer = Producer(common(job) | given | {"partitioner": "murmur2_random", "transactional.id": job.transactional_id()})
+    return Producer(common(job) | given | {"partitioner": "murmur2_random", "transactional.id": job.transactional_id()})
+
+
+def produce(job):
+    producer = new_producer(job)
 
     def step(name: str, offset: int | None) -> None:
         if name == "offset":
@@ -79,6 +85,12 @@ def consume(job):
 
 
 def join(job):
+    if job.unconfigured:
+        with closing(Consumer({"bootstrap.servers": job.brokers, "group.id": job.topic})) as consumer:
+            consumer.subscribe([job.topic])
+            read(job, consumer)
+        return
+
     given = {
         "auto.commit.interval.ms": 1000,
         "enable.auto.commit": job.commit is None and job.commits == "automatic",

@@ -16,7 +16,6 @@ use quire_command::flags::{JsonArg, path_parser};
 use quire_command::local::CLIENT_PROFILE;
 use quire_command::output::{self, Align, Palette, Table, counted, thousands};
 use quire_command::time;
-use quire_protocol::is_internal_topic;
 use quire_storage::disk::OsDisk;
 use serde::Serialize;
 use tokio::time::timeout;
@@ -83,25 +82,7 @@ pub(super) async fn run(args: &RecoverArgs) -> Result<(), Failure> {
         "next: start the broker as before, then add others: {}",
         advice!("cluster token --profile PROFILE")
     ));
-    // Internal topics regain their replicas automatically.
-    let mut topics = report.topics.iter().filter(|topic| !is_internal_topic(&topic.topic));
-    if let Some(topic) = topics.find(|topic| topic.replicas_before > 1) {
-        output::note("once they have joined, restore each topic:");
-        output::note(&format!(
-            "  {}",
-            advice!("topic alter {} --replicas {} --profile PROFILE", topic.topic, topic.replicas_before)
-        ));
-        if let Some(minimum) = topic.min_insync_replicas_before {
-            output::note(&format!(
-                "  {}",
-                advice!(
-                    "topic alter {} --config min.insync.replicas={} --profile PROFILE",
-                    topic.topic,
-                    minimum
-                )
-            ));
-        }
-    }
+    output::note("topics regain their replicas and min.insync.replicas as brokers join");
     Ok(())
 }
 

@@ -19,6 +19,9 @@ pub type NewSettings = BTreeMap<String, Option<String>>;
 
 /// Returns the value that a reset gives, unless the cluster's defaults cannot be read.
 pub async fn value_after_reset(admin: &Admin, topic: &TopicDescription, key: &str) -> Option<String> {
+    if let Some(value) = settings::default_with_key_index(topic, key) {
+        return Some(value.to_owned());
+    }
     let of_cluster = match is_internal_topic(&topic.name) {
         true => None,
         false => admin.topic_defaults().await.ok()?.overrides.remove(key),

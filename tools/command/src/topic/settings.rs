@@ -28,6 +28,21 @@ pub fn is_compacted(topic: &TopicDescription) -> bool {
     setting_of(topic, CLEANUP_POLICY_KEY).contains("compact")
 }
 
+/// Whether the topic has [`KEY_INDEX`].
+pub fn has_key_index(topic: &TopicDescription) -> bool {
+    setting_of(topic, KEY_INDEX) == "true"
+}
+
+/// Whether the setting limits retention.
+pub fn is_retention_limit(key: &str) -> bool {
+    topic_config::find(key).is_some_and(|setting| setting.effect == Effect::RetentionLimit)
+}
+
+/// Returns the value that replaces the cluster's default because the topic has a key index. Such a topic inherits no retention.
+pub fn default_with_key_index(topic: &TopicDescription, key: &str) -> Option<&'static str> {
+    (has_key_index(topic) && is_retention_limit(key)).then_some("-1")
+}
+
 /// Says where a setting's value comes from, or why it has no effect. The note is empty for a built-in default.
 pub fn setting_note(topic: &TopicDescription, key: &str) -> &'static str {
     match topic_config::find(key).map(|setting| (setting.effect, setting.is_noted())) {

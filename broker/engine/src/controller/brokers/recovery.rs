@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use quire_protocol::topic_config::TopicConfig;
-use quire_protocol::{BrokerId, CollectBTree, PartitionIndex, limits};
+use quire_protocol::{BrokerId, CollectBTree, PartitionIndex, is_internal_topic, limits};
 
 use crate::controller::image::marks::BrokerMarks;
 use crate::controller::image::origin::EPOCHS_SKIPPED;
@@ -101,10 +101,23 @@ fn recover_topic(before: &Topic, survivor: BrokerId) -> (Topic, RecoveredTopic) 
         let never_had = lost.iter().copied().filter(|index| index.0 < held.partitions).collect_set();
         held.missing.extend(never_had);
     }
-    topic.notes.inert.remove(&requested_value_key(MIN_ISR_KEY));
+
+    // Only the cluster's size caps the replica count and the minimum, so both return as brokers join.
+    // Internal topics need no notes for that.
+    let is_internal = is_internal_topic(&before.name);
+    if before.replicas > 1 && !is_internal {
+        topic.notes.set_uncapped_replicas(Some(before.pending_replicas().unwrap_or(before.replicas)));
+    }
     let min_in_sync = Some(before.config.min_insync_replicas).filter(|min| *min > 1);
-    if min_in_sync.is_some() {
-        topic.overrides.insert(MIN_ISR_KEY.to_owned(), "1".to_owned());
+    if let Some(min) = min_in_sync {
+        if is_internal {
+            topic.overrides.remove(MIN_ISR_KEY);
+        } else {
+            let requested =
+                before.requested_value(MIN_ISR_KEY).map_or_else(|| min.to_string(), str::to_owned);
+            topic.notes.inert.insert(requested_value_key(MIN_ISR_KEY), requested);
+            topic.overrides.insert(MIN_ISR_KEY.to_owned(), "1".to_owned());
+        }
         let config = TopicConfig::with_overrides(&topic.overrides);
         topic.config =
             Arc::new(config.expect("the settings were accepted, and one replica is always enough"));

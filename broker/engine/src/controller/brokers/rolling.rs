@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use quire_protocol::{BrokerId, command, limits};
 
 use crate::controller::image::{Broker, BrokerState, Image, Partition, Topic};
-use crate::controller::partitions::internal_topics;
+use crate::controller::partitions::maintenance;
 
 const WARNING_TOPICS_MAX: usize = 5;
 
@@ -49,9 +49,9 @@ pub enum RestartBlocker {
         command = command!("cluster status")
     )]
     Relieved(BrokerId),
-    /// The controller is about to add replicas to an internal topic.
-    #[error("an internal topic is still getting its replicas")]
-    InternalTopic,
+    /// The controller is about to add replicas to a topic that was created in a smaller cluster.
+    #[error("a topic is still getting its replicas")]
+    GrowingTopic,
     /// The controller is about to add or replace a voter.
     #[error("broker {0} does not vote in the metadata log yet")]
     Learner(BrokerId),
@@ -79,8 +79,8 @@ pub fn find_restart_blocker(image: &Image, voters: &Voters) -> Option<RestartBlo
     {
         return Some(RestartBlocker::Behind { first, more });
     }
-    if internal_topics::lacks_replicas(image) {
-        return Some(RestartBlocker::InternalTopic);
+    if maintenance::lacks_replicas(image) {
+        return Some(RestartBlocker::GrowingTopic);
     }
     missing_voter(image, voters).map(RestartBlocker::Learner)
 }

@@ -23,6 +23,9 @@ pub(crate) const MIN_ISR_KEY: &str = "min.insync.replicas";
 
 pub(crate) const MIN_IN_SYNC_DEFAULT: &str = "2";
 
+/// The note with the replica count that a topic would have in a larger cluster. It is no setting, and is not described.
+const UNCAPPED_REPLICAS: &str = "replicas.requested";
+
 pub(crate) const RETENTION_KEYS: [&str; 2] = ["retention.bytes", "retention.ms"];
 pub(crate) const UNLIMITED: &str = "-1";
 
@@ -35,6 +38,21 @@ pub struct ConfigNotes {
     pub inherited: BTreeSet<String>,
     /// Whether a client's request for metadata created the topic.
     pub is_auto_created: bool,
+}
+
+impl ConfigNotes {
+    /// Returns the replica count that the cluster's size has capped, unless a user has chosen a count since.
+    pub(crate) fn uncapped_replicas(&self) -> Option<u32> {
+        self.inert.get(UNCAPPED_REPLICAS)?.parse().ok()
+    }
+
+    /// Sets the replica count to which the topic grows as brokers join. With `None`, the topic keeps its count.
+    pub fn set_uncapped_replicas(&mut self, replicas: Option<u32>) {
+        match replicas {
+            Some(replicas) => self.inert.insert(UNCAPPED_REPLICAS.to_owned(), replicas.to_string()),
+            None => self.inert.remove(UNCAPPED_REPLICAS),
+        };
+    }
 }
 
 /// The cluster's defaults for new topics: topic settings, partition count and replica count.
@@ -135,6 +153,19 @@ impl Topic {
 }
 
 impl Topic {
+    /// The replica count to which the topic grows as brokers join, if it has fewer replicas.
+    pub fn pending_replicas(&self) -> Option<u32> {
+        self.notes.uncapped_replicas().filter(|uncapped| *uncapped > self.replicas)
+    }
+
+    /// Whether the topic has a key index, and a retention limit that no user has set on it.
+    pub(crate) fn has_expiring_key_history(&self) -> bool {
+        let config = &self.config;
+        config.has_key_index
+            && (config.retention.is_some() && !self.has_own_value("retention.ms")
+                || config.retention_bytes.is_some() && !self.has_own_value("retention.bytes"))
+    }
+
     /// The requested `min.insync.replicas`, if it was capped by fewer replicas than the topic has now.
     pub(crate) fn pending_min_isr(&self) -> Option<&str> {
         if self.notes.inert.is_empty() || self.config.min_insync_replicas >= self.replicas {

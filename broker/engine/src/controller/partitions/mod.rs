@@ -1,7 +1,7 @@
 //! Decides the replicas, the leader and the ISR of each partition.
 //!
 //! - `placement` assigns replicas, and `leadership` updates a partition's leader and ISR after any change.
-//! - On the active controller only: [`preferred`] (preferred leader election), [`internal_topics`] (their replica count), [`handover`]
+//! - On the active controller only: [`preferred`] (preferred leader election), [`maintenance`] (capped replica counts), [`handover`]
 //!   (planned changes of leader).
 //! - Operations: [`election`] (unclean elections), [`rebalance`], [`rebuild`], [`throttles`].
 
@@ -9,8 +9,8 @@ pub(super) mod balance;
 pub mod election;
 pub mod handover;
 pub(super) mod in_sync;
-pub mod internal_topics;
 pub(super) mod leadership;
+pub mod maintenance;
 pub(super) mod placement;
 pub mod preferred;
 pub(super) mod reassignment;

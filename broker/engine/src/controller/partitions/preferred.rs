@@ -26,7 +26,7 @@ pub struct ElectionRateLimit {
     pub partitions_max: usize,
 }
 
-/// An event for [`PreferredLeaders`] or [`InternalTopics`](super::internal_topics::InternalTopics).
+/// An event for [`PreferredLeaders`] or [`TopicMaintenance`](super::maintenance::TopicMaintenance).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Input {
     /// The cluster metadata has changed. Sending the same image again is cheap.
@@ -37,7 +37,7 @@ pub enum Input {
     TimePassed,
 }
 
-/// An output of [`PreferredLeaders`] or [`InternalTopics`](super::internal_topics::InternalTopics).
+/// An output of [`PreferredLeaders`] or [`TopicMaintenance`](super::maintenance::TopicMaintenance).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action {
     /// Propose this request, and report [`Input::Completed`] whatever the outcome. At most one is in flight.

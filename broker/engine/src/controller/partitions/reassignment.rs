@@ -10,6 +10,26 @@ use crate::controller::image::{BrokerState, Image, Partition, Topic};
 use crate::controller::refusal::Result;
 use crate::controller::{Reassign, Refusal, topics};
 
+/// Decides a request to reassign. One that lowers a partition's replica count, or cancels its growth, is a user's choice of a count.
+/// The topic then stops growing with the cluster.
+pub(crate) fn decide_request(image: &Image, request: Reassign) -> Result<Vec<Record>> {
+    let id = request.partition;
+    let (topic, before) = topics::find_partition(image, id)?;
+    let mut records = reassign(image, request)?;
+    if topic.notes.uncapped_replicas().is_none() {
+        return Ok(records);
+    }
+
+    let image = image.with_records(&records);
+    let (topic, after) = topics::find_partition(&image, id)?;
+    if after.target_replicas().count() < before.target_replicas().count() {
+        let mut notes = topic.notes.clone();
+        notes.set_uncapped_replicas(None);
+        records.push(Record::TopicConfigChanged { id: topic.id, config: topic.overrides.clone(), notes });
+    }
+    Ok(records)
+}
+
 pub(crate) fn reassign(image: &Image, request: Reassign) -> Result<Vec<Record>> {
     let (topic, before) = topics::find_partition(image, request.partition)?;
     let draft = match &request.replicas {

@@ -9,7 +9,7 @@ use super::soft_deletion;
 use crate::controller::image::records::Record;
 use crate::controller::image::{Image, Partition, Topic};
 use crate::controller::partitions::balance::BrokerCounts;
-use crate::controller::partitions::internal_topics::pick_broker;
+use crate::controller::partitions::maintenance::pick_broker;
 use crate::controller::partitions::reassignment;
 use crate::controller::refusal::Result;
 use crate::controller::{Reassign, Refusal};

@@ -14,7 +14,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use quire_protocol::topic_config::KEY_INDEX;
-use quire_protocol::{BrokerId, PartitionIndex, Timestamp, TopicId, TopicPartition, limits};
+use quire_protocol::{
+    BrokerId, PartitionIndex, Timestamp, TopicId, TopicPartition, is_internal_topic, limits,
+};
 
 use super::access::quotas;
 use super::image::records::Record;
@@ -43,12 +45,22 @@ pub(super) fn create(
         return Err(Refusal::TopicExists { name: request.name });
     }
     check_partitions(request.partitions, 1)?;
-    let default = settings::defaults_for(image, &request.name).replicas(image.remaining_brokers());
-    let replicas = check_replicas(image, request.replicas.unwrap_or(default))?;
+    let defaults = settings::defaults_for(image, &request.name);
+    let replicas = request.replicas.unwrap_or_else(|| defaults.replicas(image.remaining_brokers()));
+    check_replicas(image, replicas)?;
     let mut settings = SettingsBuilder::of_new_topic(image, &request.name, replicas);
     settings.set(request.config)?;
     let (config, mut notes) = settings.finish()?;
     notes.is_auto_created = request.is_automatic;
+    // Internal topics always grow.
+    let uncapped = defaults.replicas(limits::REPLICAS_MAX);
+    if request.replicas.is_none()
+        && chosen.is_none()
+        && replicas < uncapped
+        && !is_internal_topic(&request.name)
+    {
+        notes.set_uncapped_replicas(Some(uncapped));
+    }
     throttles::check_lists(&notes, request.partitions)?;
     let creator = request.creator;
     quotas::check_partitions(image, creator.as_deref(), request.partitions)?;

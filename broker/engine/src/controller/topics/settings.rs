@@ -24,6 +24,8 @@ pub(crate) struct SettingsBuilder {
     config: BTreeMap<String, String>,
     notes: ConfigNotes,
     replicas: u32,
+    /// Whether the topic had a key index before this change.
+    had_key_index: bool,
 }
 
 impl SettingsBuilder {
@@ -35,19 +37,24 @@ impl SettingsBuilder {
             inert,
             is_auto_created: false,
         };
-        let mut settings = SettingsBuilder { config, notes, replicas };
+        let mut settings = SettingsBuilder { config, notes, replicas, had_key_index: false };
         settings.note_capped_default(defaults_for(image, name));
         settings
     }
 
     pub(crate) fn of(topic: &Topic) -> SettingsBuilder {
-        let notes = ConfigNotes {
+        let mut notes = ConfigNotes {
             inert: topic.ineffective_settings().collect_map(),
             inherited: topic.notes.inherited.clone(),
             is_auto_created: topic.notes.is_auto_created,
         };
-        let mut settings =
-            SettingsBuilder { config: topic.overrides.clone(), notes, replicas: topic.replicas };
+        notes.set_uncapped_replicas(topic.notes.uncapped_replicas());
+        let mut settings = SettingsBuilder {
+            config: topic.overrides.clone(),
+            notes,
+            replicas: topic.replicas,
+            had_key_index: topic.config.has_key_index,
+        };
         // `finish` turns retention off again if the cleanup policy is still empty.
         for name in RETENTION_KEYS {
             if let Some(value) = topic.requested_value(name) {
@@ -98,7 +105,11 @@ impl SettingsBuilder {
 
     /// Returns the overrides and the notes to store. An empty cleanup policy keeps every record, so it turns retention off.
     pub(crate) fn finish(mut self) -> Result<(BTreeMap<String, String>, ConfigNotes), Refusal> {
-        let effective = parse_topic_config(&self.config, self.replicas)?;
+        let mut effective = parse_topic_config(&self.config, self.replicas)?;
+        if effective.has_key_index || self.had_key_index {
+            self.lift_inherited_retention(&effective);
+            effective = parse_topic_config(&self.config, self.replicas)?;
+        }
         if effective.has_key_index {
             self.notes.inert.remove(KEY_INDEX);
         } else if let Some((name, value)) = self.config.remove_entry(KEY_INDEX) {
@@ -116,6 +127,19 @@ impl SettingsBuilder {
             }
         }
         Ok((self.config, self.notes))
+    }
+
+    /// Removes the retention limits that no user has set on the topic. They would delete the start of a key's history, and a reader of the
+    /// key would take the rest for the whole.
+    fn lift_inherited_retention(&mut self, effective: &TopicConfig) {
+        for (name, value) in effective.entries().filter(|(name, _)| RETENTION_KEYS.contains(name)) {
+            let is_own = self.config.contains_key(name) && !self.notes.inherited.contains(name);
+            if !is_own && value != UNLIMITED {
+                self.config.insert(name.to_owned(), UNLIMITED.to_owned());
+                self.notes.inherited.insert(name.to_owned());
+                self.notes.inert.remove(&requested_value_key(name));
+            }
+        }
     }
 
     /// Resets settings to the cluster's defaults, or else to the built-in ones.

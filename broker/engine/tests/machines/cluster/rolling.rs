@@ -126,5 +126,5 @@ fn a_cluster_that_has_just_grown_waits_for_its_internal_topic_and_its_voters() {
     cluster.request(Request::CreateTopic(small_topic(OFFSETS_TOPIC)));
     assert_eq!(find_restart_blocker(cluster.image(), &voters(1)), None);
     (1..3).for_each(|broker| cluster.start_with_node_id(broker, u64::from(broker) + 10));
-    assert_eq!(find_restart_blocker(cluster.image(), &voters(3)), Some(RestartBlocker::InternalTopic));
+    assert_eq!(find_restart_blocker(cluster.image(), &voters(3)), Some(RestartBlocker::GrowingTopic));
 }

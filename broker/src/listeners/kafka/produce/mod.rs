@@ -77,7 +77,9 @@ pub(super) struct PendingProduce<'a> {
     head: RequestHeader,
     /// `None` if the request's value is invalid.
     acks: Option<Acks>,
+    /// The client's timeout. It limits only the wait for other replicas.
     timeout: Duration,
+    awaits_replicas: bool,
     started: Instant,
     /// When the request's last byte arrived.
     received: Instant,
@@ -141,11 +143,6 @@ impl<'a> PendingProduce<'a> {
             1 => Some(Acks::Leader),
             _ => None,
         };
-        // The client's timeout limits only the wait for other replicas.
-        let mut timeout = Duration::from_millis(message.timeout_ms.max(0) as u64);
-        if acks != Some(Acks::All) || timeout.is_zero() {
-            timeout = timeout.max(limits::MESSAGE_TIME_MAX);
-        }
 
         let now = Instant::now();
         lock(&client.rejected_batches).expire(now);
@@ -153,7 +150,8 @@ impl<'a> PendingProduce<'a> {
             client,
             head,
             acks,
-            timeout,
+            timeout: Duration::from_millis(message.timeout_ms.max(0) as u64),
+            awaits_replicas: false,
             started: now,
             received: now,
             transaction: RequestTransaction::new(message.transactional_id.clone()),
@@ -178,6 +176,7 @@ impl<'a> PendingProduce<'a> {
         for (appender, batch) in &passed {
             self.traces.extend(appender.start_trace(batch).map(|trace| (self.queued, trace)));
             self.queued += 1;
+            self.awaits_replicas |= appender.acks == Acks::All;
         }
         let (collector, slots) = ReplyCollector::new(passed.len());
         self.collectors.push(collector);
@@ -213,9 +212,13 @@ impl<'a> PendingProduce<'a> {
         self,
         throttle_time: Duration,
     ) -> Result<Option<EncodedResponse<'a>>, CloseReason> {
+        let timeout = match self.awaits_replicas && !self.timeout.is_zero() {
+            true => self.timeout,
+            false => self.timeout.max(limits::MESSAGE_TIME_MAX),
+        };
         let mut replies = Vec::with_capacity(self.queued);
         for collector in self.collectors {
-            let _ = timeout_at(self.received + self.timeout, collector.wait_for_all()).await;
+            let _ = timeout_at(self.received + timeout, collector.wait_for_all()).await;
             replies.extend(collector.take());
         }
         assert_eq!(replies.len(), self.queued, "each queued batch has a slot for its reply");
@@ -409,6 +412,11 @@ impl<'a> BatchChecker<'a, '_> {
         let batch = UnvalidatedBatch {
             batch: Batch { header, bytes, permit },
             needs_keys: config.cleanup.compacts(),
+        };
+        // Sarama and aiokafka send `acks=1` by default, so that value does not show that anybody accepts a loss at a failover.
+        let acks = match acks {
+            Acks::Leader if !topic.is_ok_and(|topic| topic.has_leader_acks) => Acks::All,
+            requested => requested,
         };
         self.passed.push((Appender::new(partition, acks, unknown_producer), batch));
         Ok(checked)

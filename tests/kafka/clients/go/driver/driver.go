@@ -37,6 +37,7 @@ type Job struct {
 	Acks, Replicas                      int16
 	Partitions                          int32
 	Idempotent, Cooperative, Committed  bool
+	Unconfigured                        bool
 	Pattern, Protocol, Source, Commits  string
 	CommitRevoked                       bool `json:"commit_revoked"`
 	Time                                int64

@@ -19,6 +19,10 @@ func main() {
 	sarama.Logger = log.New(os.Stderr, "", log.Lmicroseconds)
 	Serve(func(job *Job) any {
 		config := sarama.NewConfig()
+		if job.Unconfigured {
+			map[string]func(*Job, *sarama.Config){"produce": send, "join": stayInGroup}[job.Do](job, config)
+			return nil
+		}
 		config.ClientID = job.Topic
 		config.Metadata.Full = false
 		secure(config, job.Access)
@@ -74,7 +78,6 @@ func (p givenOrByKey) Partition(message *sarama.ProducerMessage, partitions int3
 
 func produce(job *Job, config *sarama.Config) {
 	config.Producer.RequiredAcks = sarama.RequiredAcks(job.Acks)
-	config.Producer.Return.Successes = true
 	config.Producer.Partitioner = func(topic string) sarama.Partitioner { return givenOrByKey{byKey(topic)} }
 	Check(config.Producer.Compression.UnmarshalText([]byte(job.Codec)))
 	if job.Codec == "zstd" {
@@ -86,6 +89,11 @@ func produce(job *Job, config *sarama.Config) {
 	if job.Do == "transact" {
 		config.Producer.Transaction.ID = job.Topic
 	}
+	send(job, config)
+}
+
+func send(job *Job, config *sarama.Config) {
+	config.Producer.Return.Successes = true // a SyncProducer requires it
 	producer := Must(sarama.NewSyncProducer(job.Addresses(), config))
 	defer producer.Close()
 	if job.Do == "transact" {
@@ -205,6 +213,10 @@ func join(job *Job, config *sarama.Config) {
 	if job.Cooperative {
 		config.Consumer.Group.Rebalance.GroupStrategies = cooperative
 	}
+	stayInGroup(job, config)
+}
+
+func stayInGroup(job *Job, config *sarama.Config) {
 	group := Must(sarama.NewConsumerGroup(job.Addresses(), job.Topic, config))
 	defer group.Close()
 	for job.Running.Err() == nil {

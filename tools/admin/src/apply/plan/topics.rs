@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use quire_client::{NewTopic, TopicAlteration, TopicDescription};
 use quire_command::output::counted;
 use quire_command::topic::settings::{
-    CLEANUP_POLICY_KEY, MIN_IN_SYNC, is_protected, is_refused_by_protection, key_index_warning,
-    may_delete_records, meaning,
+    CLEANUP_POLICY_KEY, MIN_IN_SYNC, default_with_key_index, has_key_index, is_protected,
+    is_refused_by_protection, is_retention_limit, key_index_warning, may_delete_records, meaning,
 };
 use quire_protocol::limits;
 use quire_protocol::topic_config::kafka::REQUESTED;
 use quire_protocol::topic_config::{
-    DELETION_PROTECTION, THROTTLED_FOLLOWERS, THROTTLED_LEADERS, TopicConfig, find_noted,
+    DELETION_PROTECTION, KEY_INDEX, THROTTLED_FOLLOWERS, THROTTLED_LEADERS, TopicConfig, find_noted,
 };
 
 use super::{Planner, Prune};
@@ -80,7 +80,11 @@ impl Planner<'_> {
         wanted: &DeclaredTopic,
         (partitions, replicas): (u32, u32),
     ) -> Result<(), String> {
-        let mut topic = NewTopic::new(name).partitions(partitions).replicas(replicas);
+        let mut topic = NewTopic::new(name).partitions(partitions);
+        // A count that the file does not declare grows with the cluster.
+        if let Some(replicas) = wanted.replicas {
+            topic = topic.replicas(replicas);
+        }
         let mut fields = vec![
             FieldChange::new("partitions", None, Some(partitions)),
             FieldChange::new("replicas", None, Some(replicas)),
@@ -98,9 +102,14 @@ impl Planner<'_> {
         let name = &topic.name;
         let replica_change = wanted.replicas.and_then(|replicas| change_replicas(topic, replicas));
         let (mut alteration, mut fields) = (TopicAlteration::new(name), Vec::new());
+        let gets_key_index =
+            !has_key_index(topic) && wanted.config.get(KEY_INDEX).is_some_and(|value| value == "true");
         for (key, value) in &wanted.config {
-            // A change of the replicas adjusts the minimum, so the declared one is set again after it.
-            if current_value(topic, key) != Some(value) || (key == MIN_IN_SYNC && replica_change.is_some()) {
+            // A change of the replicas adjusts the minimum, and a key index lifts an inherited retention.
+            // So the declared value is set again.
+            let is_adjusted = (key == MIN_IN_SYNC && replica_change.is_some())
+                || (is_retention_limit(key) && gets_key_index);
+            if current_value(topic, key) != Some(value) || is_adjusted {
                 alteration = alteration.set(key, value);
                 fields.push(FieldChange::new(key, current_value(topic, key), Some(value)));
                 self.plan
@@ -163,7 +172,14 @@ impl Planner<'_> {
         let set =
             topic.config.keys().filter(|key| topic.overrides.contains_key(*key) || find_noted(key).is_some());
         set.filter(|key| !wanted.config.contains_key(*key) && !NEVER_RESET.contains(&key.as_str()))
-            .map(|key| FieldChange::new(key, current_value(topic, key), self.cluster.defaults.get(key)))
+            .map(|key| {
+                let default = self.cluster.defaults.get(key).map(String::as_str);
+                FieldChange::new(
+                    key,
+                    current_value(topic, key).map(String::as_str),
+                    default_with_key_index(topic, key).or(default),
+                )
+            })
             .filter(|field| field.from != field.to)
             .collect()
     }

@@ -1,10 +1,10 @@
-//! Proposes reassignments that add replicas to internal topics as brokers join, on the active controller.
+//! Proposes the changes of topics that no user requests, on the active controller.
 //!
-//! Topics created in a small cluster have few replicas, and users overlook the internal ones, which hold
-//! every group's offsets. So those grow to three replicas on live brokers, one partition at a time. The new brokers
-//! become the preferred leaders of their share, or the first broker would coordinate every group.
-//!
-//! Also raises any topic's `min.insync.replicas` that its replica count capped, once that count grows.
+//! - A replica count that only the cluster's size has capped grows as brokers join, one partition at a time. Internal topics grow to three
+//!   replicas, and others to their [`Topic::pending_replicas`]. The new brokers become the preferred leaders of their share, or the first
+//!   broker would coordinate every group.
+//! - A `min.insync.replicas` that the replica count has capped rises with that count.
+//! - A topic with a key index loses an inherited retention, which an earlier release, a restore or a mirror's source has given it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,9 +21,9 @@ use crate::controller::image::{Image, Partition, Topic};
 use crate::controller::{AlterTopic, Reassign, Request};
 use crate::machine::EventMachine;
 
-/// Grows the replica count of internal topics.
+/// Proposes one change at a time.
 #[derive(Debug)]
-pub struct InternalTopics {
+pub struct TopicMaintenance {
     interval: Duration,
     image: Arc<Image>,
     /// When to check next; `None` if the last check found nothing and the image has not changed since.
@@ -31,14 +31,14 @@ pub struct InternalTopics {
     is_in_flight: bool,
 }
 
-impl InternalTopics {
+impl TopicMaintenance {
     /// Creates the state for a newly active controller. It checks at most once per `interval`.
-    pub fn new(now: Time, interval: Duration, image: Arc<Image>) -> InternalTopics {
-        InternalTopics { interval, image, check_at: Some(now + interval), is_in_flight: false }
+    pub fn new(now: Time, interval: Duration, image: Arc<Image>) -> TopicMaintenance {
+        TopicMaintenance { interval, image, check_at: Some(now + interval), is_in_flight: false }
     }
 }
 
-impl EventMachine for InternalTopics {
+impl EventMachine for TopicMaintenance {
     type Input = Input;
     type Action = Action;
 
@@ -65,15 +65,30 @@ impl EventMachine for InternalTopics {
     }
 }
 
-/// Whether an internal topic is about to get more replicas.
+/// Whether a topic is about to get more replicas.
 pub(crate) fn lacks_replicas(image: &Image) -> bool {
-    image.internal_topics().any(|topic| add_replicas(image, topic).is_some())
+    image.internal_topics().any(|topic| add_replicas(image, topic, REPLICAS_DEFAULT).is_some())
+        || grow_user_topic(image).is_some()
 }
 
 fn next_request(image: &Image) -> Option<Request> {
     let mut own = image.internal_topics();
-    own.find_map(|topic| add_replicas(image, topic).or_else(|| set_default_min_isr(topic)))
+    own.find_map(|topic| add_replicas(image, topic, REPLICAS_DEFAULT).or_else(|| set_default_min_isr(topic)))
         .or_else(|| image.topics_with_pending_min_isr().find_map(|topic| uncap_min_isr(topic)))
+        .or_else(|| grow_user_topic(image))
+        .or_else(|| image.topics_with_expiring_key_history().next().map(|topic| keep_key_history(topic)))
+}
+
+fn grow_user_topic(image: &Image) -> Option<Request> {
+    // In a small cluster every topic is capped, and its partitions need no visit.
+    let brokers = image.remaining_brokers();
+    let mut topics = image.topics_with_pending_replicas().filter(|topic| (topic.replicas as usize) < brokers);
+    topics.find_map(|topic| add_replicas(image, topic, topic.pending_replicas()? as usize))
+}
+
+/// Requests no change of its own, because every alteration applies the rule for key indexes.
+fn keep_key_history(topic: &Topic) -> Request {
+    Request::AlterTopic(AlterTopic { name: topic.name.to_string(), ..AlterTopic::default() })
 }
 
 /// Requests a capped `min.insync.replicas` again, once the topic has more replicas.
@@ -89,14 +104,15 @@ fn uncap_min_isr(topic: &Topic) -> Option<Request> {
     })
 }
 
-/// Requests more replicas for the first partition that needs them.
-fn add_replicas(image: &Image, topic: &Topic) -> Option<Request> {
+/// Requests more replicas for the first partition that has fewer than `wanted`.
+fn add_replicas(image: &Image, topic: &Topic, wanted: usize) -> Option<Request> {
     let (held, led) = (BrokerCounts::replicas_of(topic), BrokerCounts::preferred_leaders_of(topic));
     let is_settled = |partition: &&Arc<Partition>| partition.leader.is_some() && !partition.is_reassigning();
     topic.partitions.iter().filter(is_settled).find_map(|partition| {
         let mut replicas = partition.replicas.clone();
-        while replicas.len() < REPLICAS_DEFAULT
+        while replicas.len() < wanted
             && let Some(broker) = pick_broker(image, &held, &replicas)
+            && image.broker_totals(broker).replicas < limits::BROKER_PARTITIONS_MAX
         {
             replicas.push(broker);
         }
