@@ -74,8 +74,8 @@
 //! # }
 //! ```
 //!
-//! A [`WorkerPool`] processes many records at once, in order for each key, with retries and dead letters. Do not use
-//! `for_each_concurrent` for that without reading [Stream adapters](GroupConsumer#stream-adapters): it commits unfinished records.
+//! A [`WorkerPool`] processes many records at once, in order for each key, with retries and dead letters.
+//! [Stream adapters](GroupConsumer#stream-adapters) such as `for_each_concurrent` work too, without that order.
 //!
 //! # Job queues
 //! [`Client::share_group`] runs the same handlers as a member of a share group. Its members share partitions, and each record is

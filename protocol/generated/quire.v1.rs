@@ -2015,6 +2015,9 @@ pub struct DescribeGroupResponse {
     /// The partitions whose new offsets no member had fetched when the last live reset ended. Empty after the coordinator has changed.
     #[prost(message, repeated, tag = "15")]
     pub unfetched: ::prost::alloc::vec::Vec<TopicPartitions>,
+    /// The ids of the live resets whose offsets this coordinator has written recently. `last_reset` names only the latest.
+    #[prost(uint64, repeated, tag = "16")]
+    pub written_resets: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GroupHold {

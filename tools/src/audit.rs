@@ -56,7 +56,7 @@ async fn print_records(client: &Client, args: &AuditArgs) -> Result<Exit, Failur
     let mut stop = StopSignals::listen()?;
     let mut out = BufWriter::new(io::stdout().lock());
     let (mut read, mut printed, mut foreign, mut skipped) = (0_u64, 0, 0, SkippedBatches::default());
-    let exit = loop {
+    let mut exit = loop {
         let next = match consumer.next().now_or_never() {
             Some(next) => next,
             None => {
@@ -95,6 +95,9 @@ async fn print_records(client: &Client, args: &AuditArgs) -> Result<Exit, Failur
             "warning: skipped {what} of another format; see them with: {}",
             advice!("consume {}", AUDIT_TOPIC)
         ));
+        if exit == Exit::Done {
+            exit = Exit::Failed;
+        }
     }
     Ok(skipped.exit_code(exit))
 }

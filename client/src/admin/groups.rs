@@ -113,6 +113,8 @@ pub struct GroupReport {
     /// The partitions whose new offsets no member had fetched when the last live reset ended, so that the members may still have their old
     /// positions. Empty after another broker became the coordinator.
     pub unfetched: Vec<MemberPartition>,
+    /// The ids of the live resets whose offsets the coordinator has written recently.
+    pub(super) written_resets: Vec<u64>,
 }
 
 /// An offset that takes effect if its transaction commits. Until then, no member starts reading the partition.
@@ -717,6 +719,7 @@ pub(super) fn decode_report(answer: control::DescribeGroupResponse) -> Result<Gr
         pending_change: answer.hold.and_then(decode_pending_change),
         last_reset: answer.last_reset.map(decode_last_reset),
         unfetched: decode_partitions(&answer.unfetched)?,
+        written_resets: answer.written_resets,
     })
 }
 

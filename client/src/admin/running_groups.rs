@@ -1,6 +1,7 @@
 //! Pauses, resumes and resets groups while their members run.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use quire_protocol::rpc::control::hold_group_request::Action;
@@ -86,6 +87,8 @@ pub struct GroupChange {
     admin: Admin,
     group: String,
     goal: Goal,
+    /// Whether a report has shown that the reset's offsets are written. A new coordinator reports only the group's last reset.
+    is_written: AtomicBool,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -166,7 +169,8 @@ impl Admin {
         let what = "change a running group";
         match self.call_coordinator(name, what, request::Body::HoldGroup(request)).await? {
             response::Body::HoldGroup(_) => {
-                Ok(GroupChange { admin: self.clone(), group: name.to_owned(), goal })
+                let is_written = AtomicBool::new(false);
+                Ok(GroupChange { admin: self.clone(), group: name.to_owned(), goal, is_written })
             }
             _ => Err(wrong_response_error(what)),
         }
@@ -205,7 +209,8 @@ impl GroupChange {
     /// Returns the group's report, with its [`GroupReport::pending_change`], or `None` once every member has followed the change.
     ///
     /// # Errors
-    /// If another change has replaced this one, or the coordinator is unreachable.
+    /// If another change has replaced this one, or the coordinator is unreachable. A reset whose offsets were written has taken place,
+    /// so a later change does not make it fail.
     pub async fn unfinished(&self) -> Result<Option<GroupReport>, Error> {
         let report = self.admin.group_report(&self.group).await?;
         let replaced = match self.goal {
@@ -214,7 +219,9 @@ impl GroupChange {
             Goal::Reset(id) => {
                 let is_pending =
                     report.pending_change.as_ref().is_some_and(|change| change.reset == Some(id));
-                let is_written = report.last_reset.as_ref().is_some_and(|reset| reset.id == id);
+                let is_last = report.last_reset.as_ref().is_some_and(|reset| reset.id == id);
+                self.is_written.fetch_or(is_last || report.written_resets.contains(&id), Ordering::Relaxed);
+                let is_written = self.is_written.load(Ordering::Relaxed);
                 (!is_pending && !is_written).then_some("was resumed or reset again")
             }
         };

@@ -143,6 +143,11 @@ impl ConsumeError {
         }
     }
 
+    /// Returns whether a reader that continues after this error never gets some records.
+    pub(crate) fn skips_records(&self) -> bool {
+        matches!(self, ConsumeError::OffsetOutOfRange { .. } | ConsumeError::UnreadableBatch { .. })
+    }
+
     /// Returns advice on what to do.
     pub fn advice(&self) -> String {
         match self {

@@ -22,6 +22,8 @@ pub struct ConsumerStats {
     pub rebalances: u64,
     /// Commits that have failed, including those that were repeated afterwards. 0 without a group.
     pub failed_commits: u64,
+    /// How often a member has gone back, because a log had lost records that it had read. 0 without a group.
+    pub truncations: u64,
 }
 
 /// Reads a consumer's counters from any task. Cheap to clone, and does not keep the consumer alive.
@@ -39,6 +41,7 @@ struct MonitorState {
     received_of_removed: u64,
     rebalances: u64,
     failed_commits: u64,
+    truncations: u64,
 }
 
 /// The figures that one cursor has published.
@@ -57,6 +60,7 @@ impl ConsumerMonitor {
             lag: 0,
             rebalances: state.rebalances,
             failed_commits: state.failed_commits,
+            truncations: state.truncations,
         };
         for (slot, cursor) in &state.cursors {
             let high_watermark = buffers.as_ref().map_or(0, |buffers| buffers.high_watermark(*slot).0);
@@ -81,6 +85,10 @@ impl ConsumerMonitor {
     pub(crate) fn publish_group_counters(&self, rebalances: u64, failed_commits: u64) {
         let mut state = lock(&self.state);
         (state.rebalances, state.failed_commits) = (rebalances, failed_commits);
+    }
+
+    pub(crate) fn count_truncation(&self) {
+        lock(&self.state).truncations += 1;
     }
 
     pub(super) fn add_partition(&self, slot: usize, cursor: Arc<CursorProgress>) {

@@ -177,7 +177,8 @@ impl GroupConsumerBuilder {
 
     /// Where the group starts in partitions without a committed offset. Default [`Position::Beginning`].
     ///
-    /// If the offset is out of range, the group warns and starts at the nearest. An offset that no partition
+    /// If the offset was deleted, the member returns [`ConsumeError::OffsetOutOfRange`], and continues at the log
+    /// start. If a partition ends before the offset, the group warns and starts at its end. An offset that no partition
     /// has and that looks like a timestamp, such as `1371081600000`, is returned as an error instead of the
     /// next record. The start is committed before the first record is read, also with manual commits, so the
     /// next member continues there. Partitions added later are read from their beginning.
@@ -466,6 +467,7 @@ impl GroupConsumerBuilder {
             is_manual: commit_interval.is_none(),
             processed: Default::default(),
             current: Vec::new(),
+            held: Default::default(),
             deferred_error: None,
             drain_timeout,
             drains: Vec::new(),

@@ -65,7 +65,7 @@ impl GroupConsumer {
                 self.note_lost_records(&ids);
                 self.processed.retain(|id, _| !ids.contains(id));
                 self.revoke(&ids, true);
-                ids.iter().for_each(|id| self.forget_acks(*id));
+                ids.iter().for_each(|id| self.forget_unfinished(*id));
             }
             Event::SessionDeadline(deadline) => self.session_deadline = deadline,
             Event::Fail(error) => self.failure = Some(error),
@@ -78,7 +78,7 @@ impl GroupConsumer {
         for addition in additions {
             let id = addition.id();
             // An earlier consumer may have used the same `RecordAcks`.
-            self.forget_acks(id);
+            self.forget_unfinished(id);
             // The group's offset follows the application's in both directions, so that its lag is true.
             if addition.is_chosen && addition.reached.offset <= addition.high_watermark {
                 self.send_command(Command::Rewind(id, addition.reached));
@@ -103,13 +103,14 @@ impl GroupConsumer {
         self.revoke(&ids, is_lost);
         // The `on_revoked` listener may have acknowledged more records.
         self.take_acked(&ids);
-        ids.iter().for_each(|id| self.forget_acks(*id));
         self.note_lost_records(&ids);
         let processed = self.processed.extract_if(.., |id, _| ids.contains(id));
         match self.is_manual || is_lost {
             true => processed.for_each(drop),
             false => offsets.extend(processed),
         }
+        self.held.limit(&mut offsets);
+        ids.iter().for_each(|id| self.forget_unfinished(*id));
         self.send_command(Command::Released(incarnation, ids, offsets));
     }
 

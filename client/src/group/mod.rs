@@ -15,6 +15,7 @@ mod commits;
 pub(crate) mod coordinator;
 mod drain;
 mod events;
+mod held;
 mod member;
 pub(crate) mod membership;
 mod monitor;
@@ -52,6 +53,7 @@ use builder::{RebalanceListener, group_partition};
 use commits::Offsets;
 use coordinator::Coordinator;
 use drain::Drain;
+use held::HeldRecords;
 use polls::PollTracker;
 use session::LatestSession;
 use stored_offsets::StoredOffsets;
@@ -106,24 +108,18 @@ pub struct GroupLag {
 /// exactly-once effects in a database, store the offset together with the effect: see [`GroupConsumerBuilder::start_offsets`].
 ///
 /// # Stream adapters
-/// **Adapters that read ahead commit records that are not processed yet,** and a crash then skips those. They include
-/// `for_each_concurrent`, `buffered`, `buffer_unordered`, `chunks`, `ready_chunks` and `forward`. A loop that sends each record to a
-/// channel or a new task has the same effect. Use [`GroupConsumer::next_batch`] or a worker pool, or acknowledge each record:
+/// A record that comes through [`Stream`] counts as processed only at a request after it was dropped. So adapters that read ahead, such
+/// as `for_each_concurrent`, `buffer_unordered` and `ready_chunks`, commit no record that a handler still has:
 ///
 /// ```no_run
 /// # async fn bill(_: &quire_client::ConsumedRecord) {}
 /// # async fn run(client: quire_client::Client) -> Result<(), quire_client::ConsumeError> {
 /// use futures_util::{StreamExt, TryStreamExt};
 ///
-/// let acks = &quire_client::RecordAcks::new();
-/// let group = client.consumer().group("billing").topics(["orders"]).commit_acknowledged(acks);
-/// let consumer = group.drain_timeout(std::time::Duration::from_secs(20)).start().await?;
+/// let consumer = client.consumer().group("billing").topics(["orders"]).start().await?;
 /// consumer.map(Ok).try_for_each_concurrent(32, |next| async move {
 ///     match next {
-///         Ok(record) => {
-///             bill(&record).await;
-///             acks.ack(&record);
-///         }
+///         Ok(record) => bill(&record).await,
 ///         Err(error) if error.is_fatal() => return Err(error),
 ///         Err(error) => eprintln!("{error}"),
 ///     }
@@ -131,6 +127,12 @@ pub struct GroupLag {
 /// }).await
 /// # }
 /// ```
+///
+/// Keep the record until its work is done. A clone of the record, of its `topic`, of its `value` or of a tombstone's `key` holds the
+/// partition's commits back too, so copy the bytes that you store. [`GroupConsumer::commit`] and [`RecordAcks`] do not wait for a drop.
+///
+/// [`GroupConsumer::next`] and [`GroupConsumer::next_batch`] do not wait for it either. A loop that sends their records to a channel or
+/// a new task needs [`RecordAcks`], or must read through the `Stream`.
 ///
 /// # Synchronous work
 /// Heartbeats run on a thread of their own, so a record may block the runtime for up to the poll interval. During a rebalance the limit
@@ -141,7 +143,8 @@ pub struct GroupLag {
 /// A partition that cannot be read returns an error; the others continue. A partition without a leader returns one after each retry
 /// timeout, and is tried again. If retention removed records before they were read, the error says so, and reading continues after
 /// the gap. After a truncated log or an unclean election, reading goes back to the first record that differs from what was
-/// read, with a warning in the log (`tracing`). A member that restarted may go back further, and receives records twice.
+/// read, with a warning in the log (`tracing`) and a count in its [monitor](GroupConsumer::monitor). A member that restarted
+/// may go back further, and receives records twice.
 /// A batch with malformed records returns [`ConsumeError::UnreadableBatch`] once; reading and commits continue after it.
 /// An error that ends the membership is returned by every further call. [`ConsumeError::is_fatal`] distinguishes the errors after
 /// which reading does not continue.
@@ -173,6 +176,7 @@ pub struct GroupConsumer {
     processed: Offsets,
     /// The partitions of the record or batch that was returned last, and the positions after its records, in the order read.
     current: Vec<(TopicPartition, ReadPosition)>,
+    held: HeldRecords,
     /// The error that ended the last batch. The next request handles it.
     deferred_error: Option<ConsumeError>,
     /// How long revoked partitions wait for acknowledgements.
@@ -398,6 +402,7 @@ impl GroupConsumer {
                 *reached = position;
             }
         }
+        self.held.forget_from(id, position.offset);
         if let Some(acks) = &self.acks {
             acks.truncate(id, position);
         }
@@ -430,6 +435,7 @@ impl GroupConsumer {
     /// Polls for a record, and handles the task's events and the timers.
     fn poll_record(&mut self, context: &mut Context<'_>) -> Poll<Result<ConsumedRecord, ConsumeError>> {
         self.mark_processed();
+        self.held.remove_dropped();
         let now = Instant::now();
         self.polls.record_poll(now);
         std::task::ready!(self.time_slice.poll_proceed(context, now));
@@ -519,18 +525,20 @@ impl GroupConsumer {
     /// Takes the offsets for an explicit commit, which includes the current record.
     fn take_processed(&mut self) -> Offsets {
         self.mark_processed();
+        self.held.clear();
         let mut offsets = self.skip_gaps();
         self.take_acked(&BTreeSet::new());
         offsets.append(&mut self.processed);
         offsets
     }
 
-    /// Takes the offsets for an automatic commit, which excludes the current record.
+    /// Takes the offsets for an automatic commit, which excludes the current record and the held ones.
     fn take_auto_commit(&mut self) -> Offsets {
         let mut offsets = self.skip_gaps();
         self.take_acked(&BTreeSet::new());
         if !self.is_manual {
             offsets.append(&mut self.processed);
+            self.processed = self.held.limit(&mut offsets);
         }
         self.current.clear();
         offsets
@@ -571,7 +579,9 @@ impl GroupConsumer {
         }
     }
 
-    fn forget_acks(&self, id: TopicPartition) {
+    /// Forgets the partition's records that wait for an acknowledgement or a drop.
+    fn forget_unfinished(&mut self, id: TopicPartition) {
+        self.held.forget_from(id, Offset::ZERO);
         if let Some(acks) = &self.acks {
             acks.forget_partition(id);
         }
@@ -597,6 +607,7 @@ impl GroupConsumer {
             "the log was truncated, or an unclean election took place: it differs from offset {end} on from the records that \
              were read up to offset {offset}; reading continues at {end}"
         );
+        self.monitor().count_truncation();
         // The processed records are no longer in the log.
         self.note_lost_records(&[id].collect_set());
         let reached = ReadPosition { offset: *end, last_epoch: *leader_epoch };
@@ -635,13 +646,21 @@ impl Drop for GroupConsumer {
     }
 }
 
-/// Requesting a record marks the previous one as processed, so adapters such as `for_each_concurrent` commit unfinished records.
-/// [Stream adapters](GroupConsumer#stream-adapters) shows the safe form.
+/// A record counts as processed only once it is dropped: see [Stream adapters](GroupConsumer#stream-adapters).
 impl Stream for GroupConsumer {
     type Item = Result<ConsumedRecord, ConsumeError>;
 
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        self.get_mut().poll_record(context).map(Some)
+        let consumer = self.get_mut();
+        let mut next = std::task::ready!(consumer.poll_record(context));
+
+        // With manual commits or with acknowledgements, the application says which records are processed.
+        let is_automatic = !consumer.is_manual && consumer.acks.is_none();
+        if is_automatic && let Ok(record) = &mut next {
+            let (id, _) = *consumer.current.last().expect("a returned record is current");
+            consumer.held.track(id, consumer.assigned.position_at(id, record.offset), record);
+        }
+        Poll::Ready(Some(next))
     }
 }
 

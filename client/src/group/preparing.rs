@@ -228,7 +228,7 @@ fn look_up_per_topic(
     by_topic.into_iter().map(prepared).collect()
 }
 
-/// Returns a partition's start offset, or the nearest one in range; `None` if it is not known yet.
+/// Returns a partition's start offset, which is at most its end; `None` if it is not known yet.
 fn resolve_start(
     group: &str,
     topic: &Arc<TopicMetadata>,
@@ -238,14 +238,18 @@ fn resolve_start(
     let readable_end = response.as_ref().ok().map(|response| response.readable_end);
     let (partition, mut offset, log_start, high_watermark) = match response {
         Ok(response) => (response.partition, response.offset, response.log_start, response.high_watermark),
+        // The first read then returns the error that says which records are gone.
+        Err(OffsetError::OutOfRange { partition, offset, log_start, high_watermark })
+            if offset < log_start =>
+        {
+            (partition, offset, log_start, high_watermark)
+        }
         Err(OffsetError::OutOfRange { partition, offset, log_start, high_watermark }) => {
-            let nearest = if offset < log_start { log_start } else { high_watermark };
             tracing::warn!(
                 group, topic = %topic.name, %partition,
-                "the group starts at offset {nearest}, not at {offset}: the log contains {log_start} to {high_watermark}, \
-                 exclusive"
+                "the group starts at offset {high_watermark}, where the log ends, and not at {offset}"
             );
-            (partition, nearest, log_start, high_watermark)
+            (partition, high_watermark, log_start, high_watermark)
         }
         Err(refused) => {
             let error = refused.into_error(topic);

@@ -47,6 +47,7 @@ pub(super) fn test_consumer(is_manual: bool) -> GroupConsumer {
         is_manual,
         processed: Offsets::new(),
         current: Vec::new(),
+        held: HeldRecords::default(),
         deferred_error: None,
         drain_timeout: None,
         drains: Vec::new(),
@@ -71,6 +72,65 @@ impl GroupConsumer {
         }
         offsets
     }
+
+    /// Returns all available records as a stream adapter gets them.
+    fn read_ahead(&mut self) -> Vec<ConsumedRecord> {
+        let mut records = Vec::new();
+        // The consumer also returns `Pending` to yield.
+        for _ in 0..2 {
+            while let Poll::Ready(next) =
+                Pin::new(&mut *self).poll_next(&mut Context::from_waker(Waker::noop()))
+            {
+                records.push(next.expect("a group has no end").expect("nothing fails"));
+            }
+        }
+        records
+    }
+}
+
+/// Returns a consumer that has streamed the offsets 0 to 5 of partition 0, and the records at 2 and 4, which are still in use.
+fn streaming_consumer() -> (GroupConsumer, Vec<ConsumedRecord>) {
+    let mut consumer = test_consumer(false);
+    consumer.assigned.receive(test_partition(0), 0, 2, |_| true);
+    let mut records = consumer.read_ahead();
+    records.retain(|record| [2, 4].contains(&record.offset.0));
+    assert_eq!((records.len(), consumer.read_ahead().len()), (2, 0));
+    (consumer, records)
+}
+
+#[tokio::test]
+async fn streamed_record_counts_as_processed_at_the_request_after_its_drop() {
+    let (mut consumer, mut records) = streaming_consumer();
+    for (before, after) in [(2, 4), (4, 6)] {
+        records.remove(0);
+        assert_eq!(consumer.take_auto_commit(), test_offsets(&[(0, before)]), "its handler may be cancelled");
+        consumer.read_ahead();
+        assert_eq!(consumer.take_auto_commit(), test_offsets(&[(0, after)]));
+    }
+    assert_eq!(consumer.take_auto_commit(), Offsets::new());
+}
+
+#[tokio::test]
+async fn revocation_commits_no_streamed_record_that_is_in_use() {
+    let (mut consumer, _records) = streaming_consumer();
+    let (commands, mut commanded) = mpsc::unbounded_channel();
+    consumer.commands = Some(commands);
+    consumer.release(0, [test_partition(0)].collect_set());
+    let Ok(Command::Released(_, _, offsets)) = commanded.try_recv() else { panic!("nothing was released") };
+    assert_eq!(offsets, test_offsets(&[(0, 2)]));
+}
+
+#[tokio::test]
+async fn streamed_record_holds_no_commit_back_after_an_explicit_commit_or_a_seek_before_it() {
+    let (mut consumer, _records) = streaming_consumer();
+    assert_eq!(consumer.take_processed(), test_offsets(&[(0, 6)]));
+    consumer.assigned.receive(test_partition(0), 6, 1, |_| true);
+    assert_eq!(consumer.drain(), [6, 7, 8]);
+    assert_eq!(consumer.take_auto_commit(), test_offsets(&[(0, 9)]));
+
+    let (mut consumer, _records) = streaming_consumer();
+    assert!(consumer.seek("t", PartitionIndex(0), Offset(0)));
+    assert_eq!(consumer.held.limit(&mut test_offsets(&[(0, 6)])), Offsets::new());
 }
 
 /// Otherwise a group would lag forever after compaction has removed the last records of a partition.
@@ -157,6 +217,7 @@ async fn a_truncation_of_returned_records_aborts_their_transaction() {
     let (topic, partition, offset, end) = ("t".into(), PartitionIndex(0), Offset(3), Offset(2));
     let truncated = ConsumeError::Truncated { topic, partition, offset, end, leader_epoch: None };
     assert!(consumer.rewind_to_divergence(&truncated));
+    assert_eq!(consumer.monitor().stats().truncations, 1);
     let error = consumer.take_transaction_offsets(&Arc::default()).expect_err("its offsets are gone");
     assert!(crate::TransactionError::Aborted(error.into()).is_retriable());
 }

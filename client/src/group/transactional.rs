@@ -99,7 +99,7 @@ impl GroupConsumer {
             }
         }
         for (id, reached) in positions {
-            self.forget_acks(id);
+            self.forget_unfinished(id);
             self.assigned.rewind_to_divergence(id, reached);
         }
         // If the topic is undeleted before the group revokes these partitions, they must start at their committed offsets.

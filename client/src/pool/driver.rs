@@ -41,6 +41,8 @@ pub(super) struct Driver {
     is_stopping: bool,
     /// The first error that ends the pool.
     failure: Option<PoolError>,
+    /// The first error after which the pool continued without some records.
+    skipped: Option<ConsumeError>,
 }
 
 struct OwnedPartition {
@@ -75,6 +77,7 @@ impl Driver {
             idle_workers: IdleWorkers::default(),
             is_stopping: false,
             failure: None,
+            skipped: None,
         }
     }
 
@@ -92,7 +95,7 @@ impl Driver {
         self.publish_lag();
         let left = self.member.leave().await.map_err(PoolError::Leave);
         self.publish_group_counters();
-        self.failure.map_or(left, Err).map(|()| handle.stats())
+        self.failure.or(self.skipped.map(PoolError::Skipped)).map_or(left, Err).map(|()| handle.stats())
     }
 
     /// Handles everything that is ready. A round reads at most the pool's limit of records, so other tasks get their turn.
@@ -256,6 +259,9 @@ impl Driver {
         }
         tracing::warn!(group = self.member.group(), %error, "the worker pool continues after a read error");
         self.member.recover(&error);
+        if error.skips_records() {
+            self.skipped.get_or_insert_with(|| error.clone());
+        }
         self.handle.update_stats(|stats| {
             stats.read_errors += 1;
             stats.last_read_error = Some(error);

@@ -44,13 +44,16 @@ pub enum PoolError {
     /// The last offsets were not committed, or the coordinator did not confirm the leaving. Records may be processed again.
     #[error("the worker pool did not leave its group cleanly: {0}")]
     Leave(Error),
+    /// The pool has run until it was stopped, but it has skipped deleted or unreadable records. This is the first such error.
+    #[error("the worker pool has skipped records: {0}")]
+    Skipped(ConsumeError),
 }
 
 impl PoolError {
     /// Returns advice on what to do.
     pub fn advice(&self) -> String {
         match self {
-            PoolError::Consume(error) => error.advice(),
+            PoolError::Consume(error) | PoolError::Skipped(error) => error.advice(),
             PoolError::DeadLetterTopic { cause, .. } | PoolError::Leave(cause) => cause.advice(),
             PoolError::DeadLetterRejected { cause, .. } => cause.advice(),
         }

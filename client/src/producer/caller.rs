@@ -19,6 +19,15 @@ pub(super) struct Callers {
     earlier: Vec<Caller>,
 }
 
+/// The callers that existed at one moment, and all threads, whose age is unknown.
+///
+/// Tokio takes task ids from a counter. It does not promise that, so a test of `failures` checks it.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct ExistingCallers {
+    /// `None` outside a runtime.
+    next_task: Option<task::Id>,
+}
+
 tokio::task_local! {
     /// The task in which a future began, after it has moved to another one.
     static MOVED_FROM: Caller;
@@ -40,6 +49,20 @@ impl Caller {
     /// Keeps the current caller for a future that continues in another task.
     pub(crate) fn keep_for<F: Future>(future: F) -> impl Future<Output = F::Output> {
         MOVED_FROM.scope(Caller::current(), future)
+    }
+}
+
+impl ExistingCallers {
+    pub(super) fn now() -> ExistingCallers {
+        let runtime = tokio::runtime::Handle::try_current().ok();
+        ExistingCallers { next_task: runtime.map(|runtime| runtime.spawn(async {}).id()) }
+    }
+
+    pub(super) fn contains(self, caller: Caller) -> bool {
+        match (caller, self.next_task) {
+            (Caller::Task(task), Some(next)) => task < next,
+            _ => true,
+        }
     }
 }
 

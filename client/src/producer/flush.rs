@@ -21,19 +21,18 @@ impl Producer {
     ///
     /// - Any record has failed since this clone was made or last flushed, or no flush has reported it yet.
     /// - A record of the calling task has failed, and the task has delivered no record since a flush reported that.
+    /// - A record of another task, such as a child task, has failed since this clone was made and the calling task was spawned, and no
+    ///   flush has reported that to either task.
     ///
-    /// Futures that run in one task and share one clone, as in `join!`, count as one caller. A task is not the caller of the
-    /// records that its child tasks enqueue through a shared clone. In both cases, give each request a clone or a scope.
+    /// Futures that run in one task and share one clone, as in `join!`, count as one caller. Give each of them a clone or a scope.
     pub async fn flush(&self) -> Result<(), SendError> {
         // Concurrent flushes of this clone must each report a failure that happens during their wait.
-        let seen = self.seen_failures.load(Ordering::Acquire);
+        let seen = self.reports.flushed_at();
         self.shared.wait_for_all_records().await;
         // A loop that repeats a failed flush must not block the runtime.
         tokio::task::coop::consume_budget().await;
 
-        let (result, count) = self.shared.delivered.failures.report_to_flush(Caller::current(), seen);
-        self.seen_failures.fetch_max(count, Ordering::AcqRel);
-        result
+        self.shared.delivered.failures.report_to_flush(Caller::current(), &self.reports, seen)
     }
 
     /// Waits for all records as [`Producer::flush`] does, and takes no more records; clones are closed too.

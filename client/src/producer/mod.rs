@@ -66,7 +66,7 @@ use accumulator::{Accumulator, BatchPolicy, OpenBatch};
 use admission::{Backpressure, look_up_topic};
 use conditional::ConditionalAppends;
 use delivery::BatchCompletion;
-use failures::Failures;
+use failures::{CloneReports, Failures};
 use ids::ProducerIds;
 use linger::SharedLinger;
 use load::{HealthCheck, PartitionLoad, SendDelay};
@@ -233,7 +233,7 @@ impl ProducerBuilder {
             is_closed: AtomicBool::new(false),
             removed_batches: Mutex::default(),
         };
-        Producer { shared: Arc::new(shared), seen_failures: AtomicU64::new(0) }
+        Producer { shared: Arc::new(shared), reports: CloneReports::default() }
     }
 }
 
@@ -248,16 +248,12 @@ impl ProducerBuilder {
 #[derive(Debug)]
 pub struct Producer {
     shared: Arc<ProducerInner>,
-    /// The count of failures when this clone was made or last flushed.
-    seen_failures: AtomicU64,
+    reports: CloneReports,
 }
 
 impl Clone for Producer {
     fn clone(&self) -> Producer {
-        Producer {
-            shared: Arc::clone(&self.shared),
-            seen_failures: AtomicU64::new(self.shared.delivered.failures.count()),
-        }
+        Producer { shared: Arc::clone(&self.shared), reports: self.shared.delivered.failures.new_clone() }
     }
 }
 

@@ -70,6 +70,8 @@ pub(super) struct Driver {
     lost_before_shutdown: Option<u64>,
     /// The first error that ends the member.
     failure: Option<PoolError>,
+    /// The error of the first malformed records that the member has rejected.
+    skipped: Option<ConsumeError>,
 }
 
 /// The times of the first and the last of some events that follow each other closely.
@@ -114,6 +116,7 @@ impl Driver {
             loss_warnings: WarningLimit::default(),
             lost_before_shutdown: None,
             failure: None,
+            skipped: None,
         }
     }
 
@@ -141,7 +144,7 @@ impl Driver {
 
         let unconfirmed = counts.lost - self.lost_before_shutdown.expect("the member has shut down");
         let left = self.member.wait_until_left().await;
-        if let Some(failure) = self.failure {
+        if let Some(failure) = self.failure.or(self.skipped.map(PoolError::Skipped)) {
             return Err(failure);
         }
         if unconfirmed > 0 {
@@ -265,6 +268,7 @@ impl Driver {
         for (_, error) in acquired.iter().flat_map(|partition| &partition.unreadable) {
             tracing::warn!(group = self.member.group, %error, "malformed records are rejected");
             self.count_read_error(error.clone());
+            self.skipped.get_or_insert_with(|| error.clone());
         }
         if response.awaits_acknowledgement {
             self.report_withheld_records(now);

@@ -44,6 +44,9 @@ pub enum TransformError<E> {
         /// The setting that it exceeds, in words.
         setting: &'static str,
     },
+    /// The loop has run until it was stopped, but it has skipped deleted or unreadable records. This is the first such error.
+    #[error("the transform has skipped records: {0}")]
+    Skipped(ConsumeError),
 }
 
 /// Why the loop ends a transaction.
@@ -60,6 +63,8 @@ struct TransformInput<'a, S> {
     consumer: GroupConsumer,
     stop: Stop<'a, S>,
     pace: Pace,
+    /// The first error after which the loop continued without some records.
+    skipped: Option<ConsumeError>,
 }
 
 /// The records that the handler has received in one transaction.
@@ -77,6 +82,7 @@ impl TransactionalProducer {
     /// The loop commits at the consumer's [`commit_interval`](GroupConsumerBuilder::commit_interval), before it gives partitions
     /// up, and when it stops. After an abort or a lost partition it goes back to the committed offsets, so the handler may get a
     /// record again: only its output in the transaction is undone. Errors after which the consumer continues are logged.
+    /// If one of them has skipped records, the loop returns [`TransformError::Skipped`] when it is stopped.
     ///
     /// If a transaction outlasts its timeout or the group's poll interval, the loop repeats its records in smaller transactions, and the
     /// last of them alone. It waits while the cluster is down, also at its start.
@@ -119,7 +125,7 @@ impl TransactionalProducer {
         started?;
 
         let pace = Pace::new(self.timeout, input.configured_poll_interval());
-        let mut input = TransformInput { consumer: input.build()?, stop, pace };
+        let mut input = TransformInput { consumer: input.build()?, stop, pace, skipped: None };
         input.consumer.commit_by_transactions();
         let ended = self.run_transactions(&mut input, &mut handler).await;
 
@@ -130,7 +136,7 @@ impl TransactionalProducer {
         }
         match aborted {
             Some(Err(fenced @ TransactionError::Fenced { .. })) => Err(fenced.into()),
-            _ => ended,
+            _ => ended.and(input.skipped.map(TransformError::Skipped).map_or(Ok(()), Err)),
         }
     }
 
@@ -204,7 +210,7 @@ impl TransactionalProducer {
                 };
             let handler_time = handled.elapsed();
 
-            let TransformInput { consumer, stop, pace } = input;
+            let TransformInput { consumer, stop, pace, .. } = input;
             consumer.exclude_current_record(matches!(boundary, Boundary::BeforeRecord(_)));
             let commit = async {
                 // The commit reports a failure of the offsets.
@@ -333,6 +339,9 @@ impl<S: Future<Output = ()>> TransformInput<'_, S> {
                 Some(TransformEvent::Error(error)) if error.is_fatal() => return Err(error),
                 Some(TransformEvent::Error(error)) => {
                     tracing::warn!(group = self.consumer.group(), %error, "reading continues after an error");
+                    if error.skips_records() {
+                        self.skipped.get_or_insert(error);
+                    }
                     continue;
                 }
                 Some(TransformEvent::Record(record)) => ControlFlow::Continue(record),

@@ -59,6 +59,23 @@ async fn every_caller_gets_its_failure_and_succeeds_after_the_outage() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn parent_gets_the_failure_of_its_child_task_after_another_flush() {
+    let (_stopped, producer) = producer_in_outage().await;
+    let shared = Arc::new(producer);
+    let flush_in_new_task = |producer: Arc<Producer>| tokio::spawn(async move { producer.flush().await });
+    let producer = Arc::clone(&shared);
+    let parent = tokio::spawn(async move {
+        let for_child = Arc::clone(&producer);
+        let child = tokio::spawn(async move { for_child.enqueue("t", record("lost")).await.map(drop) });
+        child.await.expect("no panic").expect("room");
+        assert!(flush_in_new_task(Arc::clone(&producer)).await.expect("no panic").is_err());
+        producer.flush().await
+    });
+    assert!(parent.await.expect("no panic").is_err());
+    assert_eq!(flush_in_new_task(shared).await.expect("no panic"), Ok(()), "a later request succeeds");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn scope_reports_exactly_its_own_records() {
     let broker = TestBroker::with_topic("t", 2).await;
     broker.create_topic(NewTopic::new("small")).await;

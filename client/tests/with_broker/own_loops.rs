@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use quire_client::{ConsumedRecord, GroupConsumer, Offset, Position, RecordAcks};
+use quire_client::{
+    ConsumeError, ConsumedRecord, GroupConsumer, Offset, Position, RecordAcks, TransformError,
+};
 use quire_testing::TestBroker;
 use tokio::time::timeout;
 
@@ -36,6 +38,32 @@ async fn chosen_offsets_are_committed() {
     consumer.leave().await.expect("it leaves");
     let mut next = group(rig.client()).start().await.expect("it starts");
     assert_eq!(read_batches(&mut next, 1).await[0].offset, Offset(6));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn new_group_reports_that_its_start_offset_was_deleted() {
+    let rig = start_with_retention_gap().await;
+    let new = rig.client().consumer().group("new").topics(["t"]).from(Position::Offset(Offset(1)));
+    let mut member = new.start().await.expect("it starts");
+    let gap = timeout(TIMEOUT, member.next()).await.expect("in time").expect_err("a gap");
+    assert!(matches!(gap, ConsumeError::OffsetOutOfRange { offset: Offset(1), .. }), "{gap}");
+    assert_eq!(read_batches(&mut member, 1).await[0].offset, Offset(3));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn transform_continues_behind_a_retention_gap_and_reports_it_at_its_end() {
+    let rig = start_with_retention_gap().await;
+    let mut producer = rig.client().producer().transactional("copy").start().await.expect("it starts");
+    let handled = tokio::sync::Notify::new();
+    let transform = producer.transform(group(rig.client()), handled.notified(), async |_, _| {
+        handled.notify_one();
+        Ok::<_, ConsumeError>(())
+    });
+    let ended = timeout(TIMEOUT, transform).await.expect("in time");
+    assert!(
+        matches!(ended, Err(TransformError::Skipped(ConsumeError::OffsetOutOfRange { .. }))),
+        "{ended:?}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -324,7 +324,7 @@ pub async fn start_with_retention_gap() -> TestBroker {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn pool_continues_behind_a_retention_gap() {
+async fn pool_continues_behind_a_retention_gap_and_reports_it_at_its_end() {
     let rig = start_with_retention_gap().await;
     let unlimited = group(rig.client()).workers(usize::MAX).attempts(u32::MAX).bytes_in_hand(usize::MAX);
     let started =
@@ -332,7 +332,8 @@ async fn pool_continues_behind_a_retention_gap() {
     let pool = started.await.expect("it starts");
     let stats = until_stats(&pool, "the rest is processed", |stats| stats.processed == 2).await;
     assert!(matches!(stats.last_read_error, Some(ConsumeError::OffsetOutOfRange { .. })), "{stats:?}");
-    assert_eq!(pool.shutdown().await.expect("it leaves").read_errors, 1);
+    assert_eq!(stats.read_errors, 1);
+    assert_eq!(pool.shutdown().await.err(), stats.last_read_error.map(quire_client::PoolError::Skipped));
     assert_eq!(committed_records(rig.client()).await, 5);
 }
 

@@ -84,8 +84,10 @@ pub(super) async fn consume(
     let mut writer = RecordWriter::with_output(form, StdoutBuffer::default());
     // A task of its own, because a check that is not polled could hold a connection's lock while records keep this one busy.
     let outages = tokio::spawn(report_outages(client.clone(), args.topic.clone()));
+    let mut gaps = 0;
     let ending =
-        write_group_records(&mut consumer, &mut writer, args, selection, ends.as_ref(), &mut stop).await;
+        write_group_records(&mut consumer, &mut writer, args, selection, ends.as_ref(), &mut stop, &mut gaps)
+            .await;
     outages.abort();
     let drained = match ending {
         Ok(StopReason::Interrupted) => Ok(writer.out.pending_records() == 0),
@@ -99,15 +101,23 @@ pub(super) async fn consume(
         Ok(true) if !selection.was_registry_unavailable() => consumer.commit_sync().await,
         _ => Ok(()),
     };
+    gaps += consumer.monitor().stats().truncations;
     let left = consumer.leave().await;
     let written = counted(writer.records - writer.out.pending_records(), "record");
-    let ending = ending?;
-    drained?;
+    // The group has committed past the loss, so no later run reports it.
+    let loss = (gaps > 0).then(|| Failure::failed("records were lost, as the warnings above say"));
+    let ending = match (ending.and_then(|ending| drained.map(|_| ending).map_err(Failure::from)), &loss) {
+        (Err(Failure::OutputClosed), Some(loss)) => return Err(loss.clone()),
+        (Err(Failure::OutputClosed), None) => return Ok(writer.skipped.exit_code(Exit::Done)),
+        (ending, _) => ending?,
+    };
     note_stop(client, &written, ending, args, range).await;
+    let mut exit = Exit::Done;
     match committed {
         // The final commit also reports commits that were rejected when partitions were lost earlier.
         Err(error) if had_lost && is_fencing_error(error.code()) => {
             output::note("offsets of lost partitions were not committed: the group gets those records again");
+            exit = Exit::Failed;
         }
         Err(error) if writer.records > 0 => return Err(error.into()),
         _ => {}
@@ -115,8 +125,11 @@ pub(super) async fn consume(
     if let Err(error) = left {
         output::note(&format!("could not leave the group: {error}"));
     }
-    let exit = if ending == StopReason::Interrupted { Exit::Interrupted } else { Exit::Done };
-    Ok(writer.skipped.exit_code(selection.exit_code(exit)))
+    if ending == StopReason::Interrupted {
+        exit = Exit::Interrupted;
+    }
+    let exit = writer.skipped.exit_code(selection.exit_code(exit));
+    loss.map_or(Ok(exit), Err)
 }
 
 fn is_fencing_error(code: Option<ErrorCode>) -> bool {
@@ -152,7 +165,8 @@ impl LastCommit {
     }
 }
 
-/// Like [`super::write_records`], for a group. A non-retriable error on any partition ends it.
+/// Like [`super::write_records`], for a group. A non-retriable error on any partition ends it. `gaps` counts the offsets that
+/// were out of range, after which it continues.
 async fn write_group_records(
     consumer: &mut GroupConsumer,
     writer: &mut RecordWriter<StdoutBuffer>,
@@ -160,6 +174,7 @@ async fn write_group_records(
     selection: &RecordSelection,
     ends: Option<&EndOffsets<'_>>,
     stop: &mut StopSignals,
+    gaps: &mut u64,
 ) -> Result<StopReason, Failure> {
     let mut pace = LastCommit { at: Instant::now(), records: 0 };
     // Includes filtered records, whose offsets are committed too.
@@ -218,6 +233,7 @@ async fn write_group_records(
             // Warn and continue.
             Err(error) if error.is_retriable() || matches!(error, ConsumeError::OffsetOutOfRange { .. }) => {
                 let skipped = describe_skipped(&error).map(|skipped| format!("\n  {skipped}"));
+                *gaps += u64::from(skipped.is_some());
                 output::note(&format!("warning: {error}{}", skipped.unwrap_or_default()));
             }
             Err(error) => {

@@ -65,7 +65,17 @@ pub(super) async fn consume(
         }
         ended => drop(ended.map_err(member_failure)?),
     }
-    let exit = if ending == StopReason::Interrupted { Exit::Interrupted } else { Exit::Done };
+    let exit = match (ending, handle.stats().lost_records) {
+        (StopReason::Interrupted, _) => Exit::Interrupted,
+        (_, 0) => Exit::Done,
+        (_, lost) => {
+            output::note(&format!(
+                "the member lost the locks of {}, which the group delivers again",
+                counted(lost, "record")
+            ));
+            Exit::Failed
+        }
+    };
     Ok(selection.exit_code(exit))
 }
 

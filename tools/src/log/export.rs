@@ -66,7 +66,8 @@ pub struct ExportArgs {
     uncommitted: bool,
 }
 
-/// Exports the records. Exits with 1 if a selected log is damaged or missing, a batch is unreadable, or records are only archived.
+/// Exports the records. Exits with 1 if a selected log is damaged, missing or on other brokers, a batch is unreadable, or records are
+/// only archived.
 pub(super) fn run(args: &ExportArgs) -> Result<Exit, Failure> {
     reject_reversed(args.from, Some(args.until))?;
     let _held = directory::lock_data_dir(&OsDisk, &args.dir)?;
@@ -81,7 +82,7 @@ pub(super) fn run(args: &ExportArgs) -> Result<Exit, Failure> {
         return Err(Failure::failed(format!("no partition {unknown}: topic \"{topic}\" has {count}")));
     }
     let is_wanted = |index: PartitionIndex| wanted.is_empty() || wanted.contains(&index);
-    report_missing(&logs, id, args, is_wanted);
+    let lacks_partitions = report_missing(&logs, id, args, is_wanted);
     let is_own = |log: &&FoundLog| log.partition.is_some_and(|found| found.topic == id);
     let own: Vec<&FoundLog> = logs.found.iter().filter(is_own).collect();
     for position in [args.from.0, args.until.0] {
@@ -91,7 +92,7 @@ pub(super) fn run(args: &ExportArgs) -> Result<Exit, Failure> {
         RecordWriter::new(OutputFormat::new(args.format.as_ref(), args.format.is_none(), args.parse_json));
     let isolation =
         if args.uncommitted { IsolationLevel::ReadUncommitted } else { IsolationLevel::ReadCommitted };
-    let mut exit = if journal.is_damaged { Exit::Failed } else { Exit::Done };
+    let mut exit = if journal.is_damaged || lacks_partitions { Exit::Failed } else { Exit::Done };
     for log in &logs.found {
         let Some(partition) = log.partition.filter(|found| found.topic == id && is_wanted(found.partition))
         else {
@@ -157,7 +158,13 @@ fn report_archived(log: &FoundLog, partition: PartitionIndex, offsets: Range<Off
     ));
 }
 
-fn report_missing(logs: &Logs, id: TopicId, args: &ExportArgs, is_wanted: impl Fn(PartitionIndex) -> bool) {
+/// Warns of the wanted partitions that the directory lacks, and returns whether there are any.
+fn report_missing(
+    logs: &Logs,
+    id: TopicId,
+    args: &ExportArgs,
+    is_wanted: impl Fn(PartitionIndex) -> bool,
+) -> bool {
     let found = |index| {
         logs.found.iter().any(|log| log.partition.is_some_and(|f| (f.topic, f.partition) == (id, index)))
     };
@@ -166,6 +173,10 @@ fn report_missing(logs: &Logs, id: TopicId, args: &ExportArgs, is_wanted: impl F
     if !absent.is_empty() {
         let noun = if absent.len() == 1 { "partition" } else { "partitions" };
         let list = output::list(&absent);
-        output::note(&format!("{} {noun} {list}: no replica in this directory", args.topic));
+        output::note(&format!(
+            "warning: {} {noun} {list}: no replica in this directory; --partition exports only the others",
+            args.topic
+        ));
     }
+    !absent.is_empty()
 }

@@ -77,6 +77,9 @@ pub fn run(command: &LogCommand) -> Result<Exit, Failure> {
             };
             let (logs, journal) = find_logs(dir)?;
             match args.records {
+                true if journal.is_damaged => {
+                    records::run(&*journal.disk, &logs, segment).map(|_| Exit::Failed)
+                }
                 true => records::run(&*journal.disk, &logs, segment),
                 false => inspect::run(&*journal.disk, &logs, segment, args.output.json),
             }

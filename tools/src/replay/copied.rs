@@ -13,9 +13,10 @@ use quire_client::{
     Client, ConsumeError, ConsumedRecord, Error, ErrorCode, IsolationLevel, PartitionIndex, PartitionOffset,
     Position, Timestamp, TopicDescription,
 };
+use quire_command::failure::Failure;
 use quire_command::offset_list::OffsetList;
 use quire_command::replay::copy::{CopyProgress, OFFSET_HEADER, PARTITION_HEADER, TOPIC_HEADER};
-use quire_command::{output, time};
+use quire_command::time;
 use quire_protocol::CollectBTree;
 
 /// The place in the destination at which the search for copies starts.
@@ -71,23 +72,24 @@ impl CopiedRecords {
         into: &str,
         since: &SearchStart,
         source: &str,
-    ) -> Result<CopiedRecords, ConsumeError> {
+    ) -> Result<CopiedRecords, Failure> {
+        let topic = client.admin().describe_topic_metadata(into).await.map_err(search_failure)?;
         let mut since = since.clone();
-        let topic = client.admin().describe_topic_metadata(into).await?;
+        if let SearchStart::Offsets(offsets) = &mut since {
+            complete_offsets(offsets, &list_ends(client, &topic).await.map_err(search_failure)?, into)?;
+        }
+
         // Another producer's open transaction must not hide the copies after it.
         let consumer = client.consumer().topic(into).isolation_level(IsolationLevel::ReadUncommitted);
-        let (consumer, time_min) = match &mut since {
-            SearchStart::Offsets(offsets) => {
-                raise_to_log_starts(offsets, &list_ends(client, &topic).await?, into);
-                (consumer.start_offsets(offsets.0.clone()), None)
-            }
+        let (consumer, time_min) = match &since {
+            SearchStart::Offsets(offsets) => (consumer.start_offsets(offsets.0.clone()), None),
             SearchStart::Time(time) => (consumer.from(Position::Timestamp(*time)), Some(*time)),
         };
 
-        let mut consumer = consumer.build().await?;
+        let mut consumer = consumer.build().await.map_err(search_failure)?;
         let newest = is_compacted(&topic).then(HashMap::new);
         let mut copied = CopiedRecords { bits: HashMap::new(), newest, since: Some(since) };
-        while let Some(copy) = consumer.try_next().await? {
+        while let Some(copy) = consumer.try_next().await.map_err(search_failure)? {
             // Another producer's later timestamp can make the read start before the copies of an unrelated replay.
             if time_min.is_none_or(|time| copy.timestamp >= time) {
                 copied.add(&copy, source);
@@ -160,17 +162,33 @@ impl fmt::Display for SearchStart {
     }
 }
 
-/// Gives every partition an offset that its log still has, and warns of deleted records.
-fn raise_to_log_starts(offsets: &mut OffsetList, ends: &[PartitionOffset], into: &str) {
+/// Gives every partition an offset. Fails if a log no longer has that offset, because the replay would send the deleted copies again.
+fn complete_offsets(offsets: &mut OffsetList, ends: &[PartitionOffset], into: &str) -> Result<(), Failure> {
+    let mut first_trimmed = None;
     for end in ends {
         let start = offsets.0.entry(end.partition).or_default();
         if *start < end.log_start {
-            output::note(&format!(
-                "warning: partition {} of \"{into}\" now begins at offset {}: deleted copies are sent again",
-                end.partition, end.log_start
-            ));
             *start = end.log_start;
+            first_trimmed.get_or_insert(end);
         }
+    }
+
+    let Some(end) = first_trimmed else { return Ok(()) };
+    let what = format!(
+        "partition {} of \"{into}\" now begins at offset {}, so deleted copies would be sent again",
+        end.partition, end.log_start
+    );
+    Err(Failure::failed(what).hint(format!("to accept that: --skip-copied {offsets}")))
+}
+
+fn search_failure(error: impl Into<ConsumeError>) -> Failure {
+    let error = error.into();
+    let is_refused = error.code() == Some(ErrorCode::NotAuthorized);
+    let failure = Failure::from(error).context("--skip-copied");
+    match is_refused {
+        true => failure
+            .hint("or leave out --skip-copied: records that were sent after a failed one may then repeat"),
+        false => failure,
     }
 }
 

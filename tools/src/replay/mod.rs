@@ -19,8 +19,8 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use futures_util::FutureExt;
 use quire_client::{
-    Client, ConsumedRecord, DeadLetter, ErrorCode, Extent, Position, Replay, ReplayBuilder, ReplayControl,
-    SendError, Speed,
+    Client, ConsumedRecord, DeadLetter, Extent, Position, Replay, ReplayBuilder, ReplayControl, SendError,
+    Speed,
 };
 use quire_command::access_preview;
 use quire_command::choice::ClusterChoice;
@@ -184,16 +184,7 @@ impl ReplayArgs {
         let Some(since) = &self.skip_copied else {
             return Ok(CopiedRecords::at_end(destination, into).await);
         };
-        CopiedRecords::find(destination, into, since, &self.topic).await.map_err(|error| {
-            let is_refused = error.code() == Some(ErrorCode::NotAuthorized);
-            let failure = Failure::from(error).context("--skip-copied");
-            match is_refused {
-                true => failure.hint(
-                    "or leave out --skip-copied: records that were sent after a failed one may then repeat",
-                ),
-                false => failure,
-            }
-        })
+        CopiedRecords::find(destination, into, since, &self.topic).await
     }
 
     async fn builder(

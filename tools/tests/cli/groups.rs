@@ -39,6 +39,23 @@ fn settings_are_set_listed_and_unset() {
 }
 
 #[test]
+fn a_member_that_misses_deleted_records_continues_and_exits_with_1() {
+    let dev = Dev::with_partitions("orders", "1");
+    let home = &dev.home;
+    home.run_with_stdin(&["produce", "orders"], numbered(0..10).as_str());
+    home.stdout(&words("consume orders --group billing -n 1"));
+    home.stdout(&words("topic trim orders --before 8 --yes"));
+
+    for group in ["billing", "new --from 1"] {
+        let line = format!("consume orders --no-follow --group {group}");
+        let (records, notes) = home.output(&words(&line), 1);
+        assert_eq!(records, numbered(8..10));
+        assert!(notes.contains("up to 7 records had been deleted"), "{notes}");
+        assert_eq!(home.stdout(&words(&line)), "", "the loss is reported once");
+    }
+}
+
+#[test]
 fn members_of_a_share_group_print_each_record_once() {
     let dev = Dev::with_topic("mails");
     let home = &dev.home;

@@ -37,6 +37,8 @@ fn cluster_recovers_from_one_surviving_broker() {
     let home = &three.home;
     let exported = home.stdout(&["log", "export", path(&dir), "orders"]);
     assert!(exported == consumed, "a broker's files hold what the cluster served");
+    let incomplete = home.output(&["log", "export", path(&dir), "thin"], 1).1;
+    assert!(incomplete.contains("no replica in this directory"), "{incomplete}");
 
     let (page, why) = home.output(&recover, 1);
     assert!(why.contains("nothing changed") && why.contains("--yes"), "{why}");

@@ -256,3 +256,20 @@ fn idle_replay_exits_on_closed_stdout() {
     let ended = replay.end();
     assert_eq!((ended.status.code(), text(&ended.stderr)), (Some(0), String::new()));
 }
+
+#[test]
+fn a_continuation_whose_copies_were_deleted_needs_later_offsets() {
+    let dev = Dev::with_partitions("orders", "1");
+    let home = &dev.home;
+    dev.create_topic("copy", "1");
+    home.run_with_stdin(&["produce", "orders"], "a\nb\nc\n");
+    let replay = ["replay", "orders", "--flat-out", "--into", "copy", "--skip-copied"];
+    home.stdout(&[&replay[..], &["0=0"]].concat());
+    home.stdout(&["topic", "trim", "copy", "--before", "2", "--yes"]);
+
+    let error = home.expect_failure(&[&replay[..], &["0=0"]].concat(), 1);
+    assert!(error.contains("to accept that: --skip-copied 0=2"), "{error}");
+    assert_eq!(home.stdout(&["consume", "copy", "--no-follow"]), "c\n");
+    home.stdout(&[&replay[..], &["0=2"]].concat());
+    assert_eq!(home.stdout(&["consume", "copy", "--no-follow"]), "c\na\nb\n");
+}

@@ -229,7 +229,7 @@ impl StateMachine for GroupMachine {
             }
             Request::FetchOffsets(ref fetch) | Request::FetchStableOffsets(ref fetch) => {
                 if let Some(state) = self.groups.group(&fetch.group) {
-                    self.holds.on_fetch(fetch, state);
+                    self.holds.on_fetch(fetch, state, &self.groups.topics);
                 }
                 (None, None)
             }
@@ -411,7 +411,12 @@ impl GroupMachine {
         let records = match self.holds.next_step(now.time, group, state, &self.groups.topics, is_settled) {
             None => return,
             Some(HoldStep::Rebalance) => return self.append_with_rebalance(now, group, Vec::new(), output),
-            Some(HoldStep::FinishRevoking) => self.groups.finish_revoking(now.wall, group),
+            Some(HoldStep::FinishRevoking) => {
+                if let Some(reset) = state.hold.as_ref().and_then(|hold| hold.pending_reset()) {
+                    self.holds.on_reset_written(group, reset.id);
+                }
+                self.groups.finish_revoking(now.wall, group)
+            }
             Some(HoldStep::FinishAssigning) => self.groups.finish_assigning(now.wall, group),
         };
         match self.groups.group(group).and_then(|state| state.hold.as_ref()).map(|hold| hold.phase) {
@@ -526,6 +531,7 @@ impl GroupMachine {
             }
         }
         description.unfetched.clone_from(self.holds.ended_unfetched(group));
+        description.written_resets = self.holds.written_resets(group);
         for member in &mut description.members {
             member.silent_for = self
                 .sessions

@@ -102,6 +102,8 @@ pub struct GroupDescription {
     pub awaited: Vec<Arc<str>>,
     /// The partitions whose new offsets no member had fetched when the last live reset ended.
     pub unfetched: Partitions,
+    /// The ids of the live resets whose offsets this coordinator has written recently.
+    pub written_resets: Vec<u64>,
     /// The offsets that the last reset replaced.
     pub last_reset: Option<Box<LastReset>>,
     /// How many partitions were removed from `last_reset`, although a later undo can still take them back.
@@ -318,6 +320,7 @@ impl Group {
             hold: self.hold.clone(),
             awaited: Vec::new(),
             unfetched: Partitions::new(),
+            written_resets: Vec::new(),
             last_reset: self.last_reset.clone(),
             omitted_reset_partitions: 0,
             unassigned: Partitions::new(),

@@ -2,7 +2,7 @@
 //!
 //! A timer checks each group, so that the cost of a heartbeat does not grow with the members.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,6 +21,8 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 const SHARE_IDLE_TIME: Duration = limits::SHARE_RECHECK_AFTER.saturating_mul(2);
 /// How long a reset waits for the members to fetch the new offsets. A program that stores its offsets elsewhere never does.
 const FETCH_TIME_MAX: Duration = Duration::from_secs(10);
+/// How many written resets of all groups are remembered. A client that waits for a reset asks five times a second.
+const WRITTEN_RESETS_MAX: usize = 256;
 
 static NO_PARTITIONS: Partitions = Partitions::new();
 
@@ -31,6 +33,8 @@ pub(super) struct HoldTimers {
     due: BTreeSet<(Time, Arc<str>)>,
     /// The assigned partitions whose new offsets no member had fetched when a group's last hold ended.
     ended_unfetched: BTreeMap<Arc<str>, Partitions>,
+    /// The groups and ids of the last written resets. A group stores only one id, which the next reset replaces.
+    written_resets: VecDeque<(Arc<str>, u64)>,
 }
 
 #[derive(Debug, Default)]
@@ -43,7 +47,7 @@ struct HoldProgress {
     revoked_at: Option<Time>,
     /// The time at which the last member got its partitions back.
     assigned_at: Option<Time>,
-    /// The moved partitions whose new offsets no member has fetched.
+    /// The moved partitions whose new offsets their members have not fetched.
     unfetched: Partitions,
     due: Time,
 }
@@ -60,14 +64,17 @@ pub(super) enum HoldStep {
 impl HoldTimers {
     /// Begins to wait for the members in the group's stored phase, or forgets a group that waits for none.
     pub(super) fn restart(&mut self, now: Time, id: &Arc<str>, group: Option<&Group>, topics: &Topics) {
+        // A later reset or a pause must not end the protection of an earlier reset.
+        let mut unfetched = Partitions::new();
         if let Some(progress) = self.groups.remove(id) {
             self.due.remove(&(progress.due, id.clone()));
+            unfetched = progress.unfetched;
         }
         if let Some(group) = group
             && group.hold.as_ref().is_some_and(|hold| hold.phase != HoldPhase::Paused)
         {
             // After a load, an assigned partition counts as fetched, because its member would not fetch again.
-            let unfetched = group.moved_without_member(topics);
+            unfetched.extend(group.moved_without_member(topics));
             self.groups.insert(id.clone(), HoldProgress { due: now, unfetched, ..HoldProgress::default() });
             self.due.insert((now, id.clone()));
         }
@@ -89,15 +96,30 @@ impl HoldTimers {
         }
     }
 
-    /// Most fetches name no member. One counts if it names a partition that is assigned; tools usually fetch all offsets.
-    pub(super) fn on_fetch(&mut self, fetch: &FetchOffsets, group: &Group) {
+    /// Counts the partitions that the fetch names, and that its sender has as a member. A lag monitor's fetch moves no member.
+    pub(super) fn on_fetch(&mut self, fetch: &FetchOffsets, group: &Group, topics: &Topics) {
         let Some(progress) = self.groups.get_mut(&fetch.group) else { return };
-        let has_classic_assignment = group.is_classic() && !progress.synced.is_empty();
-        for id in fetch.partitions.iter().flatten() {
-            if has_classic_assignment || group.native().owners.contains_key(id) {
-                progress.unfetched.remove(id);
-            }
+        let (Some(fetcher), Some(named)) = (&fetch.fetcher, &fetch.partitions) else { return };
+        if !named.iter().any(|id| progress.unfetched.contains(id)) {
+            return;
         }
+
+        let members = group.members_matching(fetcher);
+        let held = members.flat_map(|member| group.held_partitions(member, topics)).collect_set();
+        for id in named.iter().filter(|id| held.contains(id)) {
+            progress.unfetched.remove(id);
+        }
+    }
+
+    pub(super) fn on_reset_written(&mut self, group: &Arc<str>, reset: u64) {
+        if self.written_resets.len() == WRITTEN_RESETS_MAX {
+            self.written_resets.pop_front();
+        }
+        self.written_resets.push_back((group.clone(), reset));
+    }
+
+    pub(super) fn written_resets(&self, group: &str) -> Vec<u64> {
+        self.written_resets.iter().filter(|(id, _)| **id == *group).map(|(_, reset)| *reset).collect()
     }
 
     pub(super) fn unfetched(&self, group: Option<&Arc<str>>) -> &Partitions {

@@ -237,6 +237,21 @@ pub struct FetchOffsets {
     pub group: Arc<str>,
     /// Only these partitions; `None`: all.
     pub partitions: Option<Vec<TopicPartition>>,
+    /// The sender, if it is a Kafka client. Only their commits can undo a live reset.
+    pub fetcher: Option<Fetcher>,
+}
+
+/// A Kafka client that fetches offsets. Most fetches name no member, so the coordinator compares the other fields with the members' joins.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Fetcher {
+    /// The member id, which only members of Kafka's consumer protocol send.
+    pub member: Option<Arc<str>>,
+    /// The principal that sends the request.
+    pub principal: Arc<str>,
+    /// The client id.
+    pub client: Arc<str>,
+    /// The client's address.
+    pub host: Arc<str>,
 }
 
 /// New offsets of a group without members. The group is created if it does not exist.

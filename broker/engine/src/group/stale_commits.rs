@@ -2,13 +2,15 @@
 //!
 //! Kafka's members may commit any partition, and some commit their last record after they have lost its partition. They treat an error as
 //! fatal, or repeat the commit once they have the partition back. So a stale commit is acknowledged and discarded, until the partition's
-//! new offset has been fetched. In a transaction it fails, because the transaction's records must not commit without their offsets.
+//! member has fetched the new offset. In a transaction it fails, because the transaction's records must not commit without their offsets.
 
-use quire_protocol::CollectBTree;
+use std::sync::Arc;
+
+use quire_protocol::{CollectBTree, TopicPartition};
 
 use super::error::Result;
 use super::records::{Generation, Phase};
-use super::request::{Commit, MemberRef};
+use super::request::{Commit, Fetcher, MemberRef};
 use super::state::Group;
 use super::{CoordinatorError, Groups, Partitions};
 use crate::mutant::{self, Mutant};
@@ -47,7 +49,7 @@ impl Groups {
         }
 
         // A pause alone moves nothing, so a late commit counts.
-        if hold.reset.is_none() || mutant::is_on(Mutant::CommitAfterReset) {
+        if (hold.reset.is_none() && unfetched.is_empty()) || mutant::is_on(Mutant::CommitAfterReset) {
             return Ok(Partitions::new());
         }
         if stale.is_empty() || may_discard {
@@ -77,16 +79,33 @@ impl Groups {
             }
         };
         let reset = state.hold.as_ref().and_then(|hold| hold.reset.as_ref());
+        let is_moved = |id: &TopicPartition| {
+            unfetched.contains(id) || reset.is_some_and(|it| it.positions.contains_key(id))
+        };
 
         let named = request.offsets.iter().map(|offset| offset.partition);
         named
-            .filter(|id| state.withholds(id) || reset.is_some_and(|reset| reset.positions.contains_key(id)))
+            .filter(|id| state.withholds(id) || is_moved(id))
             .filter(|id| !held.contains(id) || (request.may_rewind && unfetched.contains(id)))
             .collect_set()
     }
 }
 
 impl Group {
+    /// Returns the members that may have sent a fetch. Connections are not compared, because franz-go joins on a separate one.
+    pub(super) fn members_matching<'a>(&'a self, fetcher: &'a Fetcher) -> impl Iterator<Item = &'a Arc<str>> {
+        let classic = self.classic().iter().map(|(id, it)| (id, Some(&it.principal), &it.client, &it.host));
+        let native = self.native().members.iter();
+        let native = native.map(|(id, it)| (id, it.principal.as_ref(), &it.client, &it.host));
+        classic.chain(native).filter_map(move |(id, principal, client, host)| {
+            let is_sender = match &fetcher.member {
+                Some(member) => member == id,
+                None => (client, host) == (&fetcher.client, &fetcher.host),
+            };
+            (is_sender && principal.is_none_or(|principal| *principal == fetcher.principal)).then_some(id)
+        })
+    }
+
     /// Returns whether a classic group waits for its leader's assignment, so that no partition has changed hands since `generation`.
     fn still_has_assignment_of(&self, generation: Generation) -> bool {
         let current = self.generation().0;

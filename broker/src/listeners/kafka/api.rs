@@ -462,11 +462,12 @@ async fn dispatch<'a>(client: &'a Client, request: &mut Request) -> Result<Encod
             head.encode(&txn_offset_commit::commit(client, decode(request)?, &[], head.version).await)
         }
         OFFSET_FETCH => {
+            let client_id = std::mem::take(&mut request.client_id);
             let request = match head.version {
                 TOPIC_ID_VERSION => decode_with(request, offset_codec::decode_fetch)?,
                 _ => decode(request)?,
             };
-            head.encode(&offset_commit::fetch(client, request, head.version).await)
+            head.encode(&offset_commit::fetch(client, &client_id, request, head.version).await)
         }
         INIT_PRODUCER_ID => {
             let request: InitProducerIdRequest = decode(request)?;

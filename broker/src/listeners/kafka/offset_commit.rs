@@ -24,7 +24,7 @@ use quire_engine::controller::Image;
 use quire_engine::group::CoordinatorError;
 use quire_engine::group::records::CommittedOffset;
 use quire_engine::group::request::{
-    Commit, CommitOutcome, FetchOffsets, OffsetChange, OffsetToCommit, Request, Response,
+    Commit, CommitOutcome, FetchOffsets, Fetcher, OffsetChange, OffsetToCommit, Request, Response,
 };
 use quire_protocol::{CollectBTree, LeaderEpoch, Offset, PartitionIndex, TopicId, TopicPartition};
 use uuid::Uuid;
@@ -209,14 +209,25 @@ fn take_text(body: &mut Bytes) -> Option<Option<StrBytes>> {
 }
 
 /// Returns committed offsets. A partition without one gets −1, whether it exists or not.
-pub(super) async fn fetch(client: &Client, request: OffsetFetchRequest, version: i16) -> OffsetFetchResponse {
+pub(super) async fn fetch(
+    client: &Client,
+    client_id: &str,
+    request: OffsetFetchRequest,
+    version: i16,
+) -> OffsetFetchResponse {
+    let fetcher = Fetcher {
+        member: None,
+        principal: client.caller.principal.as_str().into(),
+        client: client_id.into(),
+        host: client.address.ip().to_string().into(),
+    };
     let require_stable = request.require_stable;
     if version >= MULTI_GROUP_VERSION {
         // Drop duplicates, or a short request could cause a very long response.
         let mut seen = BTreeSet::new();
         let groups = request.groups.into_iter().filter(|group| seen.insert(group.group_id.clone())).collect();
-        let groups =
-            concurrently(groups, |group| fetch_as_member(client, group, require_stable, version)).await;
+        let fetch = |group| fetch_as_member(client, fetcher.clone(), group, require_stable, version);
+        let groups = concurrently(groups, fetch).await;
         return OffsetFetchResponse::default().with_groups(groups);
     }
     let named = |topic: OffsetFetchRequestTopic| {
@@ -225,7 +236,7 @@ pub(super) async fn fetch(client: &Client, request: OffsetFetchRequest, version:
             .with_partition_indexes(topic.partition_indexes)
     };
     let topics = request.topics.map(|topics| topics.into_iter().map(named).collect());
-    let group = fetch_group_offsets(client, request.group_id, topics, require_stable, version).await;
+    let group = fetch_group_offsets(client, fetcher, request.group_id, topics, require_stable, version).await;
     // Versions without a top-level error code repeat it in each partition.
     let in_each = if version < TOP_LEVEL_ERROR_VERSION { group.error_code } else { errors::NONE };
     let topics = group.topics.into_iter().map(|topic| {
@@ -247,6 +258,7 @@ pub(super) async fn fetch(client: &Client, request: OffsetFetchRequest, version:
 /// Members of the consumer protocol send their id and epoch, from version 9 on.
 async fn fetch_as_member(
     client: &Client,
+    mut fetcher: Fetcher,
     request: OffsetFetchRequestGroup,
     require_stable: bool,
     version: i16,
@@ -254,17 +266,19 @@ async fn fetch_as_member(
     let member = request.member_id.unwrap_or_default();
     if !member.is_empty() || request.member_epoch >= 0 {
         let sender = member_identity(client, &member, request.member_epoch, None);
+        fetcher.member = Some(sender.member.clone());
         let check = Request::CheckMember { group: request.group_id.as_str().into(), sender };
         if let Err(rejected) = send_to_group(client, &request.group_id, check).await {
             let failed = OffsetFetchResponseGroup::default().with_error_code(rejected.error_code());
             return failed.with_group_id(request.group_id);
         }
     }
-    fetch_group_offsets(client, request.group_id, request.topics, require_stable, version).await
+    fetch_group_offsets(client, fetcher, request.group_id, request.topics, require_stable, version).await
 }
 
 async fn fetch_group_offsets(
     client: &Client,
+    fetcher: Fetcher,
     group: GroupId,
     mut topics: Option<Vec<OffsetFetchRequestTopics>>,
     require_stable: bool,
@@ -287,7 +301,7 @@ async fn fetch_group_offsets(
             .flat_map(|(topic, indexes)| indexes.iter().map(move |index| topic_partition(topic, *index)))
             .collect()
     });
-    let fetch = FetchOffsets { group: group.as_str().into(), partitions: wanted };
+    let fetch = FetchOffsets { group: group.as_str().into(), partitions: wanted, fetcher: Some(fetcher) };
     let fetch =
         if require_stable { Request::FetchStableOffsets(fetch) } else { Request::FetchOffsets(fetch) };
     let stable = |(id, committed)| (id, Some(committed));

@@ -199,7 +199,7 @@ impl World {
         let group = member.group.clone();
         let is_new = |partition: &TopicPartition| !self.readings.contains_key(&(here, *partition));
         if owned.iter().any(is_new) && member.fetching.is_none() {
-            let fetch = FetchOffsets { group, partitions: None };
+            let fetch = FetchOffsets { group, partitions: None, fetcher: None };
             let id = self.send_to_coordinator(number, Request::FetchOffsets(fetch));
             self.members[number].fetching = Some((id, now));
         }
@@ -770,7 +770,7 @@ impl World {
             let groups = replay_groups(&batches, GroupSettings::default(), topics);
             let mut groups = groups.map_err(|error| Violation::Group { what: error.to_string() })?;
             let group = member.group.clone();
-            let fetch = Request::FetchOffsets(FetchOffsets { group, partitions: None });
+            let fetch = Request::FetchOffsets(FetchOffsets { group, partitions: None, fetcher: None });
             let fetched = groups.decide(Timestamp(0), &mut Rng::new(0), fetch);
             let Ok(Response::Offsets(offsets)) = fetched.map(|decision| decision.response) else {
                 return Err(Violation::Group { what: "offsets can not be had".to_owned() });

@@ -50,8 +50,11 @@ fn a_copied_offset_follows_the_source_across_failovers() {
         let written = without_no_ops(rig.log.clone());
         assert_eq!(copy_to(&mut rig, GROUP, 0, Some((number, metadata))), None);
         assert_eq!(without_no_ops(rig.log.clone()), written, "only changes are written");
-        let fetched =
-            rig.request(Request::FetchOffsets(FetchOffsets { group: GROUP.into(), partitions: None }));
+        let fetched = rig.request(Request::FetchOffsets(FetchOffsets {
+            group: GROUP.into(),
+            partitions: None,
+            fetcher: None,
+        }));
         let Ok(Response::Offsets(offsets)) = fetched else { panic!("{fetched:?}") };
         let stored = &offsets[0].1;
         assert_eq!((stored.offset.0, &*stored.metadata, stored.leader_epoch), (number, metadata, None));

@@ -126,7 +126,7 @@ fn commit_needs_current_epoch_or_empty_group() {
         let stale = rig.commit("m1", epoch, vec![offset(zero, 2)]).expect_err("not its epoch");
         assert_eq!(stale.code(), ErrorCode::StaleMemberEpoch);
     }
-    let nowhere = FetchOffsets { group: "other".into(), partitions: Some(vec![zero]) };
+    let nowhere = FetchOffsets { group: "other".into(), partitions: Some(vec![zero]), fetcher: None };
     assert_eq!(rig.request(Request::FetchOffsets(nowhere)), Ok(Response::Offsets(Vec::new())));
 }
 
@@ -379,7 +379,7 @@ fn new_coordinator_commits_zero_for_recently_added_partitions() {
     rig.wait(Duration::from_secs(1));
     rig.request(commit_for_group("later", vec![offset(partition("a", 0), 5)])).expect("it has no members");
     rig.become_leader();
-    let fetch = FetchOffsets { group: "later".into(), partitions: None };
+    let fetch = FetchOffsets { group: "later".into(), partitions: None, fetcher: None };
     let Ok(Response::Offsets(offsets)) = rig.request(Request::FetchOffsets(fetch)) else {
         panic!("the member exists")
     };

@@ -316,7 +316,7 @@ impl Rig {
     }
 
     pub fn offsets(&mut self) -> BTreeMap<TopicPartition, u64> {
-        let request = FetchOffsets { group: GROUP.into(), partitions: None };
+        let request = FetchOffsets { group: GROUP.into(), partitions: None, fetcher: None };
         match self.request(Request::FetchOffsets(request)) {
             Ok(Response::Offsets(offsets)) => {
                 offsets.into_iter().map(|(id, committed)| (id, committed.offset.0)).collect()

@@ -147,7 +147,8 @@ pub(super) async fn fetch_offsets(
 ) -> Result<control::FetchOffsetsResponse> {
     let wanted = decode_partitions(&request.partitions)?;
     let partitions = (!wanted.is_empty()).then(|| wanted.into_iter().collect());
-    let offsets = groups::fetch(caller, FetchOffsets { group: request.group.into(), partitions }).await?;
+    let fetch = FetchOffsets { group: request.group.into(), partitions, fetcher: None };
+    let offsets = groups::fetch(caller, fetch).await?;
     let image = caller.image();
     let usable = offsets.iter().filter(|(_, it)| it.position().is_some() || it.is_log_start());
     Ok(control::FetchOffsetsResponse {
@@ -446,6 +447,7 @@ fn encode_description(
             .map(|reset| encode_last_reset(image, reset, group.omitted_reset_partitions)),
         unassigned: encode_partitions(image, &group.unassigned),
         unfetched: encode_partitions(image, &group.unfetched),
+        written_resets: group.written_resets.clone(),
         removed: departures.iter().map(encode_removed_member).collect(),
         rewound: rewinds
             .iter()

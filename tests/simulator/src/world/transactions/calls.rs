@@ -188,7 +188,7 @@ impl World {
             }
             Operation::FetchOffset => {
                 let partitions = Some(vec![self.transactions.partitions[0]]);
-                let fetch = FetchOffsets { group: LOOP_GROUP.into(), partitions };
+                let fetch = FetchOffsets { group: LOOP_GROUP.into(), partitions, fetcher: None };
                 self.pass_to_group(broker, id, group::Request::FetchStableOffsets(fetch))
             }
             Operation::WriteMarker(marker, Participant::Group(group)) => {

@@ -94,7 +94,7 @@ fn fetching_missing_offsets_is_not_an_error() {
     classic.commit(None, vec![offset(partition("a", 0), 4)]).expect("there is no group yet");
     let mut fetch = |group: &str, partitions: Option<Vec<TopicPartition>>| match classic
         .rig
-        .request(Request::FetchOffsets(FetchOffsets { group: group.into(), partitions }))
+        .request(Request::FetchOffsets(FetchOffsets { group: group.into(), partitions, fetcher: None }))
     {
         Ok(Response::Offsets(offsets)) => offsets.into_iter().map(|(id, _)| id).collect::<Vec<_>>(),
         other => panic!("{other:?}"),

@@ -9,7 +9,7 @@ use quire_engine::group::classic::request::{
 };
 use quire_engine::group::classic::subscription::{decode_assignment, decode_subscription, encode_assignment};
 use quire_engine::group::records::MemberKind;
-use quire_engine::group::request::{Commit, FetchOffsets, MemberRef};
+use quire_engine::group::request::{Commit, FetchOffsets, Fetcher, MemberRef};
 use quire_engine::group::{CoordinatorError, Generation, Heartbeat, Partitions, Request, Response, Topics};
 use quire_protocol::TopicPartition;
 
@@ -136,7 +136,17 @@ impl Member {
             self.positions.iter().filter(|(_, it)| may_fetch && it.is_none()).map(|(id, _)| *id).collect();
         if !self.fetching.is_empty() {
             let partitions = Some(self.fetching.iter().copied().collect());
-            return Some(Request::FetchStableOffsets(FetchOffsets { group: GROUP.into(), partitions }));
+            let member = (self.protocol == Protocol::Consumer).then(|| self.id.clone());
+            let fetcher = (self.protocol != Protocol::Native).then(|| Fetcher {
+                member,
+                client: "client".into(),
+                ..Fetcher::default()
+            });
+            return Some(Request::FetchStableOffsets(FetchOffsets {
+                group: GROUP.into(),
+                partitions,
+                fetcher,
+            }));
         }
         if self.is_classic() {
             return Some(Request::Classic(self.classic_request(topics)));

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quire_engine::group::classic::request::ClassicRequest;
 use quire_engine::group::records::HoldPhase;
-use quire_engine::group::request::{CommitOutcome, FetchOffsets, HoldAction};
+use quire_engine::group::request::{CommitOutcome, FetchOffsets, Fetcher, HoldAction};
 use quire_engine::group::{CoordinatorError, Request};
 
 use super::{CHECK, live_reset};
@@ -57,9 +57,18 @@ impl Service {
         self.sync();
     }
 
+    fn fetcher(&self) -> Fetcher {
+        let client = self.member.split('-').next().unwrap_or_default();
+        Fetcher { client: client.into(), ..Fetcher::default() }
+    }
+
     fn fetch(&mut self) {
-        let fetch =
-            FetchOffsets { group: GROUP.into(), partitions: Some(Vec::from_iter(partitions("a", 0..2))) };
+        self.fetch_as(Some(self.fetcher()));
+    }
+
+    fn fetch_as(&mut self, fetcher: Option<Fetcher>) {
+        let partitions = Some(Vec::from_iter(partitions("a", 0..2)));
+        let fetch = FetchOffsets { group: GROUP.into(), partitions, fetcher };
         self.classic.rig.request(Request::FetchOffsets(fetch)).expect("it succeeds");
     }
 
@@ -93,6 +102,41 @@ fn a_stale_commit_is_discarded_until_the_member_has_fetched_the_new_offset() {
     service.fetch();
     assert_eq!(service.commit(11), [11, 11]);
     assert_eq!(service.classic.rig.phase(), None);
+}
+
+#[test]
+fn only_the_fetch_of_the_member_lets_its_commits_count() {
+    let mut service = Service::revoked();
+    service.rebalance();
+    let own = service.fetcher();
+    for other in [
+        None,
+        Some(Fetcher { client: "lag-monitor".into(), ..own.clone() }),
+        Some(Fetcher { host: "10.0.0.7".into(), ..own.clone() }),
+        Some(Fetcher { principal: "monitoring".into(), ..own.clone() }),
+        Some(Fetcher { member: Some("other".into()), ..own.clone() }),
+    ] {
+        service.fetch_as(other.clone());
+        assert_eq!(service.commit(81), [10, 81], "{other:?}");
+    }
+    service.fetch();
+    assert_eq!(service.commit(11), [11, 11]);
+}
+
+#[test]
+fn a_later_reset_neither_exposes_nor_hides_a_written_one() {
+    let mut service = Service::revoked();
+    service.rebalance();
+    service.classic.rig.hold(live_reset(2, 1..2, 20));
+    assert_eq!(service.commit(81), [10, 81]);
+    assert_eq!(service.classic.rig.describe().written_resets, [1]);
+
+    service.rebalance();
+    service.rebalance();
+    assert_eq!(service.commit(82), [10, 20]);
+    assert_eq!(service.classic.rig.describe().written_resets, [1, 2]);
+    service.fetch();
+    assert_eq!(service.commit(21), [21, 21]);
 }
 
 #[test]

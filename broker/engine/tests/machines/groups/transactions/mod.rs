@@ -68,7 +68,11 @@ pub fn end(rig: &mut Rig, transaction: Transaction, outcome: TransactionOutcome)
 }
 
 fn fetch_stable(rig: &mut Rig) -> (BTreeMap<TopicPartition, u64>, Partitions) {
-    match rig.request(Request::FetchStableOffsets(FetchOffsets { group: GROUP.into(), partitions: None })) {
+    match rig.request(Request::FetchStableOffsets(FetchOffsets {
+        group: GROUP.into(),
+        partitions: None,
+        fetcher: None,
+    })) {
         Ok(Response::StableOffsets { offsets, unstable }) => {
             (offsets.into_iter().map(|(id, committed)| (id, committed.offset.0)).collect(), unstable)
         }
@@ -100,7 +104,8 @@ fn offsets_are_pending_until_the_marker() {
         rig.become_leader();
         assert_eq!(rig.offsets()[&partition("a", 0)], 3);
         assert_eq!(fetch_stable(&mut rig), ([(partition("a", 1), 4)].into(), partitions("a", [0])));
-        let other = FetchOffsets { group: GROUP.into(), partitions: Some(vec![partition("a", 1)]) };
+        let other =
+            FetchOffsets { group: GROUP.into(), partitions: Some(vec![partition("a", 1)]), fetcher: None };
         let response = rig.request(Request::FetchStableOffsets(other));
         assert!(matches!(response, Ok(Response::StableOffsets { unstable, .. }) if unstable.is_empty()));
         assert!(matches!(rig.describe().pending[..], [(_, ProducerId(7), _)]));

@@ -602,7 +602,7 @@ impl World {
             ..MemberRef::default()
         });
         if !unknown.is_empty() || self.chance(10) {
-            let request = FetchOffsets { group: GROUP.into(), partitions: None };
+            let request = FetchOffsets { group: GROUP.into(), partitions: None, fetcher: None };
             self.send(number, Request::FetchOffsets(request));
         }
         if !offsets.is_empty() {
