@@ -188,6 +188,7 @@ pub struct Builder {
     listen: Option<SocketAddr>,
     admin: Option<SocketAddr>,
     kafka: Vec<KafkaListen>,
+    is_kafka_exposed: bool,
     shards: Option<usize>,
     names: Vec<String>,
     anonymous: bool,
@@ -330,7 +331,7 @@ impl Builder {
     }
 
     /// The TCP address for Kafka clients, without encryption; port 0 picks a free one. Every client is an
-    /// administrator, so it must be on loopback. Default: none.
+    /// administrator, so it must be on loopback. On Linux, only this process's account and root can connect. Default: none.
     pub fn kafka(mut self, address: Option<SocketAddr>) -> Builder {
         self.kafka =
             Vec::from_iter(address.map(|address| KafkaListen::new("kafka", address, Acl::ADMINISTRATOR)));
@@ -349,6 +350,12 @@ impl Builder {
     pub fn kafka_listener(mut self, name: &str, address: SocketAddr, advertise: Option<HostPort>) -> Builder {
         self.kafka.retain(|listener| listener.name != name);
         self.kafka.push(KafkaListen { advertise, ..KafkaListen::new(name, address, Acl::ADMINISTRATOR) });
+        self
+    }
+
+    /// Lets every account of this machine connect to the Kafka listeners on loopback, as an administrator. Default: `false`.
+    pub fn expose_kafka(mut self, is_exposed: bool) -> Builder {
+        self.is_kafka_exposed = is_exposed;
         self
     }
 
@@ -427,6 +434,9 @@ impl Builder {
         config.network.sockets = self.sockets;
         config.admin_listen = self.admin;
         config.kafka.listen = self.kafka;
+        for listen in &mut config.kafka.listen {
+            listen.is_private = listen.address.ip().is_loopback() && !self.is_kafka_exposed;
+        }
         config.broker.shards = self.shards.unwrap_or(config.broker.shards).max(1);
         config.tls.names = self.names;
         config.tls.anonymous = self.anonymous;

@@ -4,14 +4,14 @@ import { once } from "node:events";
 import { createServer, request } from "node:http";
 import { test } from "node:test";
 
-import { Cluster, inspect, signIn, startBrowser } from "./harness.js";
+import { Cluster, inspect, plain, signIn, startBrowser } from "./harness.js";
 
 test("a link signs in one browser, and a shared address survives the next sign-in", async (t) => {
   const cluster = await Cluster.start(t);
   const { link, process: server } = await cluster.console();
   const printed = once(server.stderr, "data");
   const first = await signIn(t, link);
-  assert.equal(first.url(), new URL("/", link).href);
+  assert.equal(plain(first.url()), new URL("/", link).href);
   const [cookie] = await first.context().cookies();
   assert.deepEqual([cookie.httpOnly, cookie.sameSite], [true, "Strict"]);
 
@@ -27,7 +27,14 @@ test("a link signs in one browser, and a shared address survives the next sign-i
   await second.getByLabel("Link").fill(String(await printed).match(/http:\S+/)?.[0] ?? "");
   await second.keyboard.press("Enter");
   await second.locator("header.top").waitFor();
-  assert.equal(second.url(), shared);
+  assert.equal(plain(second.url()), shared);
+
+  // A bookmark and another browser's address both lead to this browser's session.
+  for (const address of [link, new URL("/topics", link).href, `${first.url()}groups`]) {
+    await second.goto(address, { waitUntil: "commit" });
+    await second.locator("header.top").waitFor();
+    assert.equal(plain(second.url()), plain(address).split("?")[0]);
+  }
 });
 
 test("another site, another host name and a read-only console change nothing", async (t) => {
@@ -36,17 +43,19 @@ test("another site, another host name and a read-only console change nothing", a
   const { origin } = new URL(link);
   const page = await signIn(t, link);
   const post = async () => {
-    const response = await fetch("/jobs/1/stop", { method: "POST" });
+    const response = await fetch("jobs/1/stop", { method: "POST" });
     return `${response.status} ${await response.text()}`;
   };
   assert.match(await page.evaluate(post), /^403 .*--read-only/);
 
-  // The browser sends the cookie from another port of the same host.
-  const site = createServer((_, response) =>
-    response.setHeader("content-type", "text/html").end(`<form method="post" action="${origin}/jobs/1/stop"><button>Go</button></form>`));
+  // A server on another port of the same host receives no cookie. Its form sends the cookie, if it knows the session's path.
+  const form = `<form method="post" action="${page.url()}jobs/1/stop"><button>Go</button></form>`;
+  const site = createServer(({ headers }, response) =>
+    response.setHeader("content-type", "text/html").end(`${form} cookie: ${headers.cookie ?? "none"}`));
   await once(site.listen(0, "127.0.0.1"), "listening");
   t.after(() => site.close());
   await page.goto(`http://127.0.0.1:${/** @type {import("node:net").AddressInfo} */ (site.address()).port}`);
+  assert.match(await page.content(), /cookie: none/);
   await page.getByText("Go").click();
   await page.getByText("does not come from a page of this console").waitFor();
 

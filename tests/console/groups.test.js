@@ -3,7 +3,7 @@ import assert from "node:assert/strict";
 import { once } from "node:events";
 import { test } from "node:test";
 
-import { Cluster, HOSTILE, confirm, inspect, shownCommand, signIn } from "./harness.js";
+import { Cluster, HOSTILE, confirm, inspect, plain, shownCommand, signIn } from "./harness.js";
 
 /** @typedef {import("playwright-core").Page} Page */
 
@@ -43,7 +43,7 @@ test("the page of a group", async (t) => {
     await page.goto("/groups");
     await page.getByText("3,000").first().waitFor();
     const opened = Date.now();
-    await page.locator("main a[href^='/group?']").first().click();
+    await page.locator("main a[href*='/group?']").first().click();
     await page.locator(".stats").getByText("3,000 records").waitFor();
     const [{ findings: [finding] }] = await cluster.json("group", "explain", GROUP);
     const [severity, problem, remedy] = await page.locator(".findings li > *").allTextContents();
@@ -59,7 +59,7 @@ test("the page of a group", async (t) => {
     await page.getByText("Sort by partition").waitFor();
     await page.getByRole("group", { name: "Partitions" }).waitFor();
     assert.deepEqual((await rows(page, "Partitions"))[0].slice(0, 6), ["orders", "2", "none", "200", "1,250", "1,050"]);
-    assert.equal(await page.getByRole("link", { name: "200" }).first().getAttribute("href"), "/topics/orders/records/2/200");
+    assert.equal(plain(await page.getByRole("link", { name: "200" }).first().getAttribute("href")), "/topics/orders/records/2/200");
   });
 
   await t.test("a reset commits the offsets of its dry run, although the log has grown", async () => {

@@ -17,6 +17,7 @@ import { chromium } from "playwright-core";
 
 const QUIRE = resolve(process.env.QUIRE ?? "target/debug/quire");
 const ANY_PORT = "127.0.0.1:0";
+const SESSION_PATH = /\/s\/[\w-]+\//;
 
 /** Text that would open a dialog, end an attribute or reverse its neighbours if a page took it for anything but text. */
 export const HOSTILE =
@@ -140,8 +141,23 @@ export async function open(test, link) {
   if (assets) {
     await page.route("**/assets/*", (route) => route.fulfill({ path: join(assets, basename(new URL(route.request().url()).pathname)) }));
   }
+  // A plain path would get the sign-in page first, which hides the status of the page itself.
+  const goto = page.goto.bind(page);
+  let root = "/";
+  page.on("framenavigated", () => (root = new URL(page.url()).pathname.match(SESSION_PATH)?.[0] ?? root));
+  page.goto = (address, options) => goto(address.startsWith("/") ? root + plain(address).slice(1) : address, options);
   await page.goto(link);
   return page;
+}
+
+/** Removes the session's path from an address. @param {string | null} address */
+export function plain(address) {
+  return `${address}`.replace(SESSION_PATH, "/");
+}
+
+/** Requests a path under the session's path, with the browser's cookie. @param {Page} page @param {string} path */
+export async function get(page, path) {
+  return page.request.get(await page.locator("html").getAttribute("data-root") + path.slice(1));
 }
 
 /**
@@ -168,6 +184,13 @@ export async function inspect(page, name) {
     elements: document.querySelectorAll("body script, body img[src='x'], b[hx-get]").length,
   }));
   assert.deepEqual(unescaped, { characters: [], elements: 0 }, `${name} shows users' text unescaped`);
+  const outsideSession = await page.evaluate(() => {
+    const root = document.documentElement.dataset.root ?? "/";
+    const attributes = [...document.querySelectorAll("body *")].flatMap((element) => [...element.attributes]);
+    const paths = attributes.filter(({ name, value }) => /^(href|.*action|hx-|sse-|data-(address|undo))/.test(name) && value[0] === "/");
+    return paths.map(({ value }) => value).filter((path) => !path.startsWith(root));
+  });
+  assert.deepEqual(outsideSession, [], `${name} has addresses to which the browser sends no cookie`);
   assert.deepEqual(problemsOfPage.get(page) ?? [], []);
 }
 

@@ -5,7 +5,7 @@ import { createServer, request } from "node:http";
 import { test } from "node:test";
 import { connect } from "node:tls";
 
-import { Cluster, HOSTILE, confirm, inspect, open, shownCommand } from "./harness.js";
+import { Cluster, HOSTILE, confirm, get, inspect, open, plain, shownCommand } from "./harness.js";
 
 /** @typedef {import("playwright-core").Page} Page */
 
@@ -52,7 +52,7 @@ test("a team shares one console", { timeout: 120_000 }, async (t) => {
     await page.getByText("The user name or the password is wrong.").waitFor();
     await inspect(page, "login");
     assert.equal(await submit(page, "reader "), 303);
-    assert.equal(page.url(), `${link}topics/orders?partition=0`);
+    assert.equal(plain(page.url()), `${link}topics/orders?partition=0`);
     await page.getByText("one of the orders").waitFor();
     await inspect(page, "login-reader");
   });
@@ -60,7 +60,7 @@ test("a team shares one console", { timeout: 120_000 }, async (t) => {
   await t.test("users share no records, samples or jobs", async () => {
     const record = "/topics/salaries/records/0/0/value";
     assert.equal(await (await operator.get(record)).text(), "one of the salaries");
-    assert.match(await (await page.request.get(record)).text(), /NOT_AUTHORIZED/);
+    assert.match(await (await get(page, record)).text(), /NOT_AUTHORIZED/);
     while (!(await (await operator.get("/topics")).text()).includes("salaries"));
     await page.goto("/topics");
     await page.getByRole("link", { name: "orders" }).waitFor();
@@ -71,19 +71,19 @@ test("a team shares one console", { timeout: 120_000 }, async (t) => {
     const form = preview.match(/name="form" value="(.*?)"/)?.[1].replaceAll("&amp;", "&") ?? assert.fail(preview);
     const started = await operator.post("/changes/replay-into-topic/confirm", { form });
     assert.match(await started.text(), /\/jobs\/1/);
-    assert.equal((await page.request.get("/jobs/1")).status(), 404);
+    assert.equal((await get(page, "/jobs/1")).status(), 404);
     assert.equal((await (await startSession(link, "operator")).get("/jobs/1")).status, 200);
   });
 
   await t.test("a sign-out ends the cookie and its streams, and no other session", async () => {
     const [{ name, value }] = await page.context().cookies();
-    const get = () => fetch(`${link}connection`, { headers: { cookie: `${name}=${value}` } });
+    const connect = () => fetch(`${link}connection`, { headers: { cookie: `${name}=${value}` } });
     const other = await startSession(link, "reader");
-    const ended = assert.rejects((await get()).text());
+    const ended = assert.rejects((await connect()).text());
     await page.getByRole("button", { name: "Sign out" }).click();
     await page.getByLabel("Password").waitFor();
     await ended;
-    assert.deepEqual([(await get()).status, (await other.get("/")).status, await page.context().cookies()], [401, 200, []]);
+    assert.deepEqual([(await connect()).status, (await other.get("/")).status, await page.context().cookies()], [401, 200, []]);
   });
 
   await t.test("the audit log names the person", async () => {
@@ -104,7 +104,7 @@ test("a team shares one console", { timeout: 120_000 }, async (t) => {
 
   await t.test("another site can neither sign in nor sign out", async () => {
     const form = `<form method="post"><input name="user" value="reader"><input name="password" value="${PASSWORD}">
-      <button formaction="${link}login">login</button><button formaction="${link}logout">logout</button></form>`;
+      <button formaction="${link}login">login</button><button formaction="${page.url().match(/.*?\/s\/.*?\//)}logout">logout</button></form>`;
     const site = createServer((_, response) => response.setHeader("content-type", "text/html; charset=utf-8").end(form));
     await once(site.listen(0, "127.0.0.1").unref(), "listening");
     for (const name of ["login", "logout"]) {
@@ -112,7 +112,8 @@ test("a team shares one console", { timeout: 120_000 }, async (t) => {
       await page.getByRole("button", { name }).click();
       await page.getByText("does not come from a page of this console").waitFor();
     }
-    assert.equal(await (await page.request.get("/session")).text(), "operator");
+    await page.goto("/");
+    assert.equal(await (await get(page, "/session")).text(), "operator");
   });
 
   await t.test("parallel guesses are limited, and other users at that address still sign in", async () => {
@@ -164,7 +165,7 @@ test("a team shares one console", { timeout: 120_000 }, async (t) => {
     await page.goto("/topics/salaries");
     await cluster.shell("quire user password operator && quire user delete reader --yes");
     await page.getByText("Your session has ended.").waitFor();
-    assert.equal(page.url(), `${link}topics/salaries`);
+    assert.equal(plain(page.url()), `${link}topics/salaries`);
     assert.deepEqual(await Promise.all(ended), [401, 401, 401]);
   });
 });

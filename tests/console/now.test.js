@@ -50,7 +50,7 @@ test("an empty cluster offers the sample, and the page and the lists then follow
   await inspect(page, "topic-list");
   await page.keyboard.press("/");
   await page.keyboard.type("EVE\n");
-  await page.waitForURL("/topics?filter=EVE&sort=-records");
+  await page.waitForURL("/s/*/topics?filter=EVE&sort=-records");
   await cluster.quire("produce", "events", "one");
   await page.locator("tbody td:nth-child(4)", { hasText: /^1$/ }).waitFor();
   assert.deepEqual(await names(), ["events"]);

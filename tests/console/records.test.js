@@ -3,7 +3,7 @@ import assert from "node:assert/strict";
 import { readFile } from "node:fs/promises";
 import { test } from "node:test";
 
-import { Cluster, HOSTILE, inspect, signIn } from "./harness.js";
+import { Cluster, HOSTILE, inspect, plain, signIn } from "./harness.js";
 
 const START = Date.parse("2013-06-13T08:00Z");
 
@@ -141,7 +141,7 @@ test("the records of a topic", async (t) => {
     await follow("Next");
     assert.equal(await content("Value"), '{\n  "b": 1.10,\n  "tags": [\n    "é",\n    null\n  ],\n  "b": 12345678901234567890\n}');
     assert.match(await content("Key"), /^0000 +00 00 00 05 ff 3c 62 3e +\.{5}<b>/);
-    assert.equal(await page.locator(".notice a").getAttribute("href"), "/topics/orders/records/1/3");
+    assert.equal(plain(await page.locator(".notice a").getAttribute("href")), "/topics/orders/records/1/3");
     await inspect(page, "record");
     await follow("Next");
     assert.deepEqual([await content("Key"), await content("Value")], ["empty", "null"]);

@@ -2,7 +2,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 
-import { Cluster, HOSTILE, confirm, inspect, shownCommand, signIn } from "./harness.js";
+import { Cluster, HOSTILE, confirm, inspect, plain, shownCommand, signIn } from "./harness.js";
 
 /** @typedef {import("playwright-core").Page} Page */
 
@@ -57,7 +57,7 @@ test("topics are created, changed, written, trimmed and deleted as the shown com
       if (index === 0) await inspect(page, "produce");
       await cluster.shell("bash", await shownCommand(page));
       await confirm(page);
-      assert.equal(new URL(page.url()).pathname, `/topics/orders/records/1/${2 * index + 1}`);
+      assert.equal(plain(new URL(page.url()).pathname), `/topics/orders/records/1/${2 * index + 1}`);
     }
     const written = (await cluster.json("consume", "orders", "--no-follow")).map(({ key, value, headers }) => ({ key, value, headers }));
     for (const [index, { key, value }] of records.entries()) {
@@ -121,7 +121,7 @@ test("topics are created, changed, written, trimmed and deleted as the shown com
     await cluster.quire("produce", "orders", "live", "--partition", "1");
     await page.locator("tbody tr").nth(1).getByRole("cell", { name: "14", exact: true }).waitFor();
     await inspect(page, "partitions");
-    assert.equal(await page.getByLabel("Records of partition 2").getAttribute("href"), "/topics/orders?partition=2");
+    assert.equal(plain(await page.getByLabel("Records of partition 2").getAttribute("href")), "/topics/orders?partition=2");
   });
 
   await t.test("a key follows partitions that were added elsewhere", async () => {
@@ -134,7 +134,7 @@ test("topics are created, changed, written, trimmed and deleted as the shown com
     const { partition } = JSON.parse(await cluster.shell(`${await shownCommand(page)} --json`));
     assert.ok(partition >= 3, "the key belongs to a new partition");
     await confirm(page);
-    assert.equal(new URL(page.url()).pathname, `/topics/orders/records/${partition}/1`);
+    assert.equal(plain(new URL(page.url()).pathname), `/topics/orders/records/${partition}/1`);
   });
 
   await t.test("a topic that was created again after the preview is left alone", async () => {

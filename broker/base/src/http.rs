@@ -6,9 +6,11 @@ use std::cell::Cell;
 use std::error::Error;
 use std::io;
 use std::iter::successors;
+use std::net::IpAddr;
 use std::path::Path;
 use std::time::Duration;
 
+use hyper::http::uri::Authority;
 use reqwest::header::HeaderValue;
 use reqwest::{Client, RequestBuilder, redirect};
 pub use reqwest::{Method, Response, header};
@@ -16,6 +18,18 @@ use rustls::{ClientConfig, RootCertStore};
 use url::Host;
 
 use crate::{tls, whole_file};
+
+/// Returns whether a request's `Host` is an IP address, `localhost` or one of `names`.
+///
+/// A local server refuses other hosts, because a web page can point its own name at loopback and then read the responses (DNS
+/// rebinding). An IP address cannot be rebound.
+pub fn is_own_host(host: &str, names: &[String]) -> bool {
+    let Ok(authority) = host.parse::<Authority>() else { return false };
+    let host = authority.host();
+    host.trim_start_matches('[').trim_end_matches(']').parse::<IpAddr>().is_ok()
+        || host.eq_ignore_ascii_case("localhost")
+        || names.iter().any(|name| name.eq_ignore_ascii_case(host))
+}
 
 /// An `http` or `https` address without a login.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -13,6 +13,8 @@ pub mod log_queue;
 pub mod log_throttle;
 pub mod offload;
 pub mod random;
+#[cfg(target_os = "linux")]
+pub mod socket_owner;
 pub mod tasks;
 pub mod tcp;
 pub mod threads;

@@ -15,7 +15,7 @@ use quire_base::tasks::spawn_blocking;
 use quire_engine::controller::image::{DeletedTopic, Partition, Topic};
 use quire_engine::controller::{Image, Request};
 use quire_protocol::{BrokerId, PartitionIndex, TopicId, TopicPartition};
-use quire_storage::{SpaceFloor, remove_log};
+use quire_storage::{Journal, SpaceFloor, remove_log};
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::task::coop::consume_budget;
@@ -34,12 +34,15 @@ use crate::metadata_log::{Metadata, ProposalThrottle, ProposeError};
 /// Minimum time before a replica that moved away is removed.
 const REMOVAL_DELAY_MIN: Duration = Duration::from_millis(100);
 const FLOOR_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// How often the erasure of a deleted topic checks whether all logs have left the journal.
+const ERASURE_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Keeps the shards' partitions in line with the metadata.
 #[derive(Debug)]
 pub(super) struct Assigner {
     pub(super) broker: BrokerId,
     pub(super) store: Store,
+    pub(super) journal: Option<Journal>,
     pub(super) senders: Vec<ShardSender>,
     pub(super) partitions: Partitions,
     pub(super) metadata: Arc<dyn Metadata>,
@@ -174,6 +177,13 @@ impl Assigner {
             image.deletion_changes(before).filter(|it| it.before.is_none()).filter_map(|it| it.after);
         for topic in deleted.filter(|topic| topic.unconfirmed.contains(&self.broker)) {
             work.tasks.spawn(self.clone().remove_topic_task(topic.clone()).boxed());
+        }
+
+        // The journal can also have records of replicas that moved away before the deletion.
+        let is_held = |id| image.deleted_topic(id).is_some_and(|it| it.unconfirmed.contains(&self.broker));
+        let gone = image.topic_changes(before).filter(|it| it.after.is_none()).filter_map(|it| it.before);
+        for topic in gone.filter(|topic| !is_held(topic.id)) {
+            work.tasks.spawn(self.clone().erase_from_journal_task(topic.clone()).boxed());
         }
     }
 
@@ -385,6 +395,10 @@ impl Assigner {
             }
             tokio::time::sleep(self.retry_interval).await;
         }
+        if !self.erase_from_journal(id, &topic.name).await {
+            return;
+        }
+
         let confirmation = Request::ConfirmTopicDeletion { id, broker: self.broker };
         if self
             .propose_with_retries(&topic.name, "the files of the deleted topic are removed", confirmation)
@@ -392,6 +406,30 @@ impl Assigner {
         {
             tracing::info!(topic = %topic.name, "removed the files of a deleted topic");
         }
+    }
+
+    async fn erase_from_journal_task(self: Arc<Self>, topic: Arc<Topic>) -> TaskResult {
+        self.erase_from_journal(topic.id, &topic.name).await;
+        TaskResult::Other
+    }
+
+    /// Waits until the journal has no records of a deleted topic. Returns `false` if the broker stops first.
+    async fn erase_from_journal(&self, id: TopicId, topic: &str) -> bool {
+        let mut has_failed = false;
+        while let Some(journal) = self.journal.clone() {
+            match spawn_blocking(move || journal.erase(id)).await {
+                Ok(Ok(true)) => break,
+                Ok(Ok(false)) => tokio::time::sleep(ERASURE_CHECK_INTERVAL).await,
+                Ok(Err(error)) => {
+                    if !std::mem::replace(&mut has_failed, true) {
+                        tracing::error!(%topic, %error, "cannot erase a deleted topic from the journal; trying again");
+                    }
+                    tokio::time::sleep(self.retry_interval).await;
+                }
+                Err(_) => return false,
+            }
+        }
+        true
     }
 
     fn is_disk_full(&self) -> bool {

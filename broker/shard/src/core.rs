@@ -597,11 +597,16 @@ impl PartitionCore {
         }
         if idle.should_checkpoint(&self.log, now.time.since(self.used_at)) {
             idle.count_closing(&self.log);
-            if idle.request_turn(now.time, self.shared.id) {
+            if idle.checkpoints.request(now.time, self.shared.id) {
                 return self.log.close_idle_files();
             }
         }
         self.log.release_caches();
+    }
+
+    /// Whether the last [`PartitionCore::check_use`] has found the log idle, and left its last batch unprotected against damage.
+    pub(super) fn needs_synced_marker(&self) -> bool {
+        !self.was_used && self.log.needs_synced_marker()
     }
 
     /// Returns whether the log is still unused.

@@ -3,6 +3,9 @@
 //! A checkpoint takes about nine syncs, and most partitions get a record only now and then. So an idle log stays open unless too many
 //! logs are open, it has many bytes after its checkpoint, or it has been idle for long. The logs then take turns, because one retention
 //! check can find hundreds of them, and the journal would wait behind all.
+//!
+//! Without a checkpoint, recovery would drop a damaged last batch as a torn write. So an idle log without other replicas writes the
+//! marker of its synced end, unless the journal has a copy of that batch.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -17,24 +20,36 @@ use super::{Shard, Slot};
 
 /// A broker's shards together checkpoint at most so many idle logs between two retention checks.
 pub(super) const CHECKPOINTS_PER_CHECK: u32 = 200;
-/// A log that is idle for this long writes its checkpoint. Until then, recovery cannot tell damage to its last batch from a torn write.
+/// A log that is idle for this long writes its checkpoint.
 pub(super) const IDLE_TIME_MAX: Duration = Duration::from_secs(3600);
+/// A checkpoint takes about so many syncs, and a marker takes one.
+const MARKERS_PER_CHECKPOINT: u32 = 9;
 
-/// A shard's idle logs that wait for their checkpoint.
+/// A shard's idle logs that wait for their checkpoint or their marker.
 #[derive(Debug, Default)]
 pub(super) struct IdleLogs {
-    pause: Duration,
     open_logs_max: usize,
     /// How many more logs the current retention check must close to free descriptors.
     surplus: usize,
+    pub(super) checkpoints: Turns,
+    pub(super) markers: Turns,
+}
+
+/// A queue of logs, with a pause between their turns.
+#[derive(Debug, Default)]
+pub(super) struct Turns {
+    pause: Duration,
     next_turn: Time,
     queue: VecDeque<TopicPartition>,
     queued: FxHashSet<TopicPartition>,
 }
 
 impl IdleLogs {
+    /// `pause` is the shortest time between two checkpoints.
     pub(super) fn new(pause: Duration, open_logs_max: usize) -> IdleLogs {
-        IdleLogs { pause, open_logs_max, ..IdleLogs::default() }
+        let checkpoints = Turns { pause, ..Turns::default() };
+        let markers = Turns { pause: pause / MARKERS_PER_CHECKPOINT, ..Turns::default() };
+        IdleLogs { open_logs_max, surplus: 0, checkpoints, markers }
     }
 
     /// Returns whether a log that has been idle for `idle_time` should write a checkpoint.
@@ -53,10 +68,16 @@ impl IdleLogs {
         }
     }
 
-    /// Returns whether the log may write its checkpoint now. Otherwise [`IdleLogs::take_due`] returns it later.
-    pub(super) fn request_turn(&mut self, now: Time, id: TopicPartition) -> bool {
+    pub(super) fn deadline(&self) -> Option<Time> {
+        self.checkpoints.deadline().into_iter().chain(self.markers.deadline()).min()
+    }
+}
+
+impl Turns {
+    /// Returns whether the log has its turn now. Otherwise [`Turns::take_due`] returns it later.
+    pub(super) fn request(&mut self, now: Time, id: TopicPartition) -> bool {
         if self.queue.is_empty() && self.next_turn <= now {
-            self.on_checkpoint(now);
+            self.on_turn(now);
             return true;
         }
         if self.queued.insert(id) {
@@ -72,11 +93,11 @@ impl IdleLogs {
         Some(id)
     }
 
-    fn on_checkpoint(&mut self, now: Time) {
+    fn on_turn(&mut self, now: Time) {
         self.next_turn = now + self.pause;
     }
 
-    pub(super) fn deadline(&self) -> Option<Time> {
+    fn deadline(&self) -> Option<Time> {
         (!self.queue.is_empty()).then_some(self.next_turn)
     }
 }
@@ -92,13 +113,20 @@ impl Shard {
         self.idle.surplus = open_logs.saturating_sub(allowed);
     }
 
-    /// Closes the waiting logs whose turn has come.
-    pub(super) fn close_due_idle_logs(&mut self, now: Time) {
-        while let Some(id) = self.idle.take_due(now) {
+    /// Closes or marks the waiting logs whose turn has come.
+    pub(super) fn serve_due_idle_logs(&mut self, now: Time) {
+        while let Some(id) = self.idle.checkpoints.take_due(now) {
             if let Some(Slot::Open { partition, end: None }) = self.slots.get_mut(&id)
                 && partition.close_files_if_unused()
             {
-                self.idle.on_checkpoint(now);
+                self.idle.checkpoints.on_turn(now);
+                self.mark_dirty(id);
+            }
+        }
+        while let Some(id) = self.idle.markers.take_due(now) {
+            if let Some(Slot::Open { partition, end: None }) = self.slots.get_mut(&id) {
+                partition.request_synced_marker();
+                self.idle.markers.on_turn(now);
                 self.mark_dirty(id);
             }
         }

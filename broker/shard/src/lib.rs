@@ -776,7 +776,7 @@ impl Shard {
         while let Some(id) = self.journaled.take_due(now.time) {
             self.mark_dirty(id);
         }
-        self.close_due_idle_logs(now.time);
+        self.serve_due_idle_logs(now.time);
         self.request_due_checkpoints(now.time);
         if self.retention_due > now.time {
             return;

@@ -704,6 +704,10 @@ impl Partition {
         self.core.log.request_checkpoint();
     }
 
+    pub(super) fn request_synced_marker(&mut self) {
+        self.core.log.request_synced_marker();
+    }
+
     /// Applies retention and closes idle files. A follower deletes only what its leader has deleted.
     pub(super) fn apply_retention(&mut self, now: Now, idle: &mut IdleLogs) {
         // A deletion that a full disk has refused is not due again until the leader's next message.
@@ -720,6 +724,11 @@ impl Partition {
         }
         self.core.warn_if_still_outdated(now, self.assignment.leader_epoch);
         self.core.check_use(now, idle);
+        let is_only_copy = !self.assignment.repairs_holes;
+        if is_only_copy && self.core.needs_synced_marker() && idle.markers.request(now.time, self.shared().id)
+        {
+            self.request_synced_marker();
+        }
         self.core.check_shortage_ended();
     }
 

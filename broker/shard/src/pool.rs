@@ -135,6 +135,7 @@ impl Shards {
         let assigner = Assigner {
             broker: options.broker,
             store,
+            journal: options.journal,
             senders: shards.iter().map(|shard| shard.sender.clone()).collect(),
             partitions: partitions.clone(),
             metadata,

@@ -58,6 +58,8 @@ pub struct KafkaListen {
     pub principal: String,
     /// Whether the broker starts without this listener if the address is in use.
     pub is_optional: bool,
+    /// Whether only the broker's account and root may connect. Only Linux can check that.
+    pub is_private: bool,
 }
 
 impl Default for Kafka {
@@ -107,6 +109,7 @@ impl KafkaListen {
             security: KafkaSecurity::Plaintext,
             principal,
             is_optional: false,
+            is_private: false,
         }
     }
 }

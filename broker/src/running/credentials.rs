@@ -1,7 +1,6 @@
 //! The identity and the certificates that a broker starts with.
 
 use std::fmt;
-use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -88,7 +87,7 @@ pub(super) async fn open_data_directory(
     let broker = directory.identity.broker;
     let member = blocking(move || {
         cluster::renew_authority(&*disk, &dir, broker, &names)?;
-        warn_if_open_to_others(&dir);
+        close_to_other_accounts(&dir);
         let member = member::open(&tls_dir(&dir), passphrase.as_ref().map(|text| text.0.as_str()))?;
         let renewed = renew_before_connecting(&*disk, &dir, &member, &broker_subject(broker, &names));
         let renewed = renewed.inspect_err(|why| {
@@ -249,13 +248,16 @@ fn renew_before_connecting(
     Ok(Some(renewed))
 }
 
-/// Warns if other users can read the data, as with files of earlier versions or restored ones. A readable
-/// directory with private contents is harmless.
-fn warn_if_open_to_others(data_dir: &Path) {
-    let is_open = |path: &Path| path.metadata().is_ok_and(|about| about.permissions().mode() & 0o077 != 0);
-    if is_open(data_dir) && ["topics", "metadata", "tls"].iter().any(|part| is_open(&data_dir.join(part))) {
-        tracing::warn!(
-            "other users can read the data directory; prevent that with: chmod -R go= {data_dir:?}"
-        );
+/// Makes the records and credentials private again, because a restored copy has the permissions of its umask. The directory itself
+/// stays as it is, because it may hold other files.
+fn close_to_other_accounts(data_dir: &Path) {
+    let names = OsDisk.list(data_dir).unwrap_or_default();
+    let is_private = |name: &&String| {
+        ["topics", "metadata", "tls", "client-profile.toml"].contains(&name.as_str())
+            || name.trim_start_matches("foreign-").starts_with("journal-")
+    };
+    let results = names.iter().filter(is_private).map(|name| OsDisk::make_private(&data_dir.join(name)));
+    for error in results.filter_map(Result::err) {
+        tracing::warn!(%error, "other users can read the data directory; prevent that with: chmod -R go= {data_dir:?}");
     }
 }

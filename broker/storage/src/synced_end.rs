@@ -1,4 +1,4 @@
-//! Records the synced end offset when a checkpoint cannot be written, or would take too long.
+//! Records the synced end offset when a checkpoint cannot be written, or would cost too much.
 //!
 //! Without this note, the next recovery treats damage in the last frames as a torn write, and silently
 //! truncates acknowledged records. The offset is in the name of an empty file, which even a full disk

@@ -19,7 +19,9 @@
 
 mod broker_thread;
 
+use std::fs::Permissions;
 use std::net::{Ipv4Addr, SocketAddr};
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -57,7 +59,10 @@ impl TestBroker {
     /// # Panics
     /// If the system refuses a folder, a thread or a socket.
     pub async fn start() -> TestBroker {
-        let dir = tempfile::Builder::new().prefix("quire-test-").tempdir();
+        let dir = tempfile::Builder::new()
+            .prefix("quire-test-")
+            .permissions(Permissions::from_mode(0o700))
+            .tempdir();
         let dir =
             Arc::new(dir.unwrap_or_else(|error| panic!("the test broker has no temporary folder: {error}")));
         let (thread, address, profile) = BrokerThread::start(&dir, (Ipv4Addr::LOCALHOST, 0).into()).await;

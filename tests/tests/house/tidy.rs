@@ -183,12 +183,13 @@ fn file_access_goes_through_the_disk_trait() {
         .collect();
     assert_none("storage reaches files through trait Disk", violating_lines(&storage, is_file_access));
 
-    // Process statistics are not stored data.
+    // Process statistics and the table of sockets are not stored data.
     let own_files = [
         "broker/src/config/",
         "broker/src/tls/",
         "broker/src/process.rs",
         "broker/base/src/cgroup.rs",
+        "broker/base/src/socket_owner.rs",
         "broker/base/src/whole_file.rs",
     ];
     let broker: Vec<_> = ["broker/src/", "broker/base/src/", "broker/kafka/src/", "broker/shard/src/"]
@@ -331,4 +332,24 @@ fn the_format_states_the_limits_that_hold() {
         assert_eq!(limit, value, "FORMAT.md says \"{text}\"");
         assert!(format.contains(text), "FORMAT.md no longer says \"{text}\"");
     }
+}
+
+/// These calls leave a new file's permissions to the umask. `quire_command::private` and storage's `Disk` create private files.
+#[test]
+fn files_with_records_or_credentials_are_private() {
+    // These write neither, or only in tests.
+    let public = [
+        "broker/storage/src/disk/system.rs",
+        "tools/bench/src/html/mod.rs",
+        "tools/command/src/schema/settings.rs",
+        "tools/drill/src/",
+        "tools/src/kubernetes.rs",
+        "tools/src/man_pages.rs",
+    ];
+    let mut files = shipped_sources();
+    files.retain(|file| !public.iter().any(|path| file.path.starts_with(path)));
+    let calls =
+        ["fs::write(", "fs::copy(", "fs::create_dir", "File::create", "tempfile::tempdir", "TempDir::new"];
+    let is_open = |line: &str| calls.iter().any(|call| line.contains(call));
+    assert_none("create private files and folders", violating_lines(&files, is_open));
 }

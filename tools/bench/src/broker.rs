@@ -59,7 +59,7 @@ pub struct ReadyMessage {
 /// If the parent folder is not writable.
 pub fn temporary_folder(within: Option<&Path>) -> Result<tempfile::TempDir, Failure> {
     let Some(within) = within else { return local::temporary_folder() };
-    let folder = tempfile::Builder::new().prefix("quire-bench-").tempdir_in(within);
+    let folder = quire_command::private::temporary_folder(within, "quire-bench-");
     folder.map_err(|error| Failure::file(within, &error).hint("choose another with --data DIR"))
 }
 

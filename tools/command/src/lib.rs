@@ -23,6 +23,7 @@ pub mod offset_list;
 pub mod output;
 pub mod position;
 pub mod printable;
+pub mod private;
 pub mod progress;
 pub mod random;
 pub mod record;

@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use crate::failure::{Failure, describe_io};
+use crate::private;
 
 /// The default port of metrics and health.
 pub const ADMIN_PORT: u16 = 9644;
@@ -21,7 +22,7 @@ pub fn is_new_data_dir(data: &Path) -> bool {
 /// # Errors
 /// If the system's temporary folder is not writable.
 pub fn temporary_folder() -> Result<tempfile::TempDir, Failure> {
-    tempfile::Builder::new().prefix("quire-").tempdir().map_err(|error| {
+    private::temporary_folder(&std::env::temp_dir(), "quire-").map_err(|error| {
         Failure::failed(format!("no temporary folder: {}", describe_io(&error)))
             .hint("set TMPDIR to a folder that can be written")
     })

@@ -33,7 +33,7 @@
     sessionStorage.setItem("pace-focus", /** @type {HTMLInputElement} */ (target).name);
     field("play").value = isPlaying() ? "true" : "";
     const values = [...new FormData(form)].filter(([, value]) => value !== "");
-    location.replace(`/replay?${new URLSearchParams(/** @type {string[][]} */ (values))}`);
+    location.replace(`${form.getAttribute("action")}?${new URLSearchParams(/** @type {string[][]} */ (values))}`);
   });
 
   // The new page returns the keyboard focus to the field that was changed.

@@ -1,13 +1,24 @@
-// Removes a page of a shared console from the screen when its session has ended, or another user has signed in with this browser.
+// Keeps a browser in its session: finds the session's path, and removes the pages of a session that has ended.
 (() => {
   "use strict";
 
+  // The cookie is sent only under the session's path, so a bookmark or another person's address shows the sign-in page.
+  // The storage belongs to this port, unlike a cookie.
+  const root = document.documentElement.dataset.root ?? "/";
+  const sessionRoot = localStorage.getItem("root");
+  if (document.querySelector("header.top")) {
+    localStorage.setItem("root", root);
+  } else if (sessionRoot && sessionRoot !== root) {
+    location.replace(sessionRoot + location.pathname.slice(root.length) + location.search + location.hash);
+  }
+
+  // On a shared console, a session ends by itself, or when another user signs in with this browser.
   const signOut = document.getElementById("sign-out");
   if (!signOut) return;
   let isSigningOut = false;
 
   const checkSession = async () => {
-    const response = await fetch("/session").catch(() => null);
+    const response = await fetch(`${root}session`).catch(() => null);
     const hasEnded = response?.ok ? (await response.text()) !== signOut.dataset.user : response?.status === 401;
     if (hasEnded && !isSigningOut) location.reload();
   };

@@ -16,7 +16,7 @@
   const SILENCE_MS_MAX = 7000;
   const RETRY_MS = 1500;
   const LABELS = { connecting: "", live: "Live", paused: "Paused", ended: "Connected", lost: "Disconnected" };
-  const CONNECTION_ONLY = "/connection";
+  const CONNECTION_ONLY = `${document.documentElement.dataset.root}connection`;
 
   class PausableSource {
     /** @type {EventSource | null} */

@@ -7,17 +7,13 @@
 //! | a local program that connects to the port | a session cookie, which requires a one-time token |
 //! | a foreign name that resolves to this machine | `Host` must be an IP address, `localhost` or a configured name |
 //! | a foreign page, also one on another port of `localhost` | `Origin` must match `Host`, and changes must carry it |
-//!
-//! Browsers send a host's cookies to all of its ports. If the signed-in browser opens another server under the console's host
-//! name, that server receives the session, and can act with the user's permissions until the console stops.
+//! | a server on another port, to which browsers send the host's cookies | the cookie has a [random path](crate::session_path) |
 
 use std::collections::VecDeque;
-use std::net::IpAddr;
-use std::str::FromStr;
 
 use aws_lc_rs::constant_time::verify_slices_are_equal;
-use axum::http::uri::Authority;
 use axum::http::{HeaderMap, Method, header};
+use quire_base::http::is_own_host;
 
 /// The number of browsers that can be signed in. A further one signs out the oldest.
 const SESSIONS_MAX: usize = 64;
@@ -65,7 +61,7 @@ impl Access {
     /// Checks where a request is addressed to and where it comes from.
     pub fn check_source(&self, method: &Method, headers: &HeaderMap) -> Result<(), Refusal> {
         let host = header_text(headers, "host").unwrap_or_default();
-        if !Authority::from_str(host).is_ok_and(|authority| self.is_own_host(authority.host())) {
+        if !is_own_host(host, &self.hosts) {
             return Err(Refusal::UnknownHost(host.to_owned()));
         }
         check_origin(method, headers, |origin| {
@@ -93,13 +89,6 @@ impl Access {
         self.sessions.truncate(SESSIONS_MAX - 1);
         self.sessions.push_front(secrets.session);
         Some(cookie)
-    }
-
-    /// Any IP address is accepted, because only a name can be rebound to this machine.
-    fn is_own_host(&self, host: &str) -> bool {
-        IpAddr::from_str(host.trim_start_matches('[').trim_end_matches(']')).is_ok()
-            || host.eq_ignore_ascii_case("localhost")
-            || self.hosts.iter().any(|name| name.eq_ignore_ascii_case(host))
     }
 }
 
@@ -136,6 +125,8 @@ pub fn is_same_secret(secret: &str, given: &[u8]) -> bool {
 
 #[cfg(test)]
 pub mod tests {
+    use std::str::FromStr;
+
     use axum::http::{HeaderName, HeaderValue};
 
     use super::*;

@@ -26,6 +26,7 @@ mod monitor;
 mod pages;
 mod params;
 mod server;
+mod session_path;
 mod shared;
 mod site;
 mod view;

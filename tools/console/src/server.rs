@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard};
 
+use axum::Extension;
 use axum::extract::{Request, State};
 use axum::http::{HeaderValue, StatusCode, Uri, header};
 use axum::middleware::{Next, from_fn_with_state, map_response};
@@ -18,6 +19,7 @@ use tokio::sync::watch;
 use crate::access::{Access, Refusal, Secrets};
 use crate::context::{Context, SignIn};
 use crate::listener::Listener;
+use crate::session_path::{self, NewSession};
 use crate::site::{self, is_for_fragment};
 use crate::{Options, assets, view};
 
@@ -97,6 +99,7 @@ impl Console {
         let router = site::router(context)
             .layer(from_fn_with_state(self.gate, admit))
             .layer(map_response(add_security_headers));
+        let router = session_path::nest(router);
         let report_links = async {
             while next_link.changed().await.is_ok() {
                 on_next_link(&next_link.borrow_and_update());
@@ -144,7 +147,8 @@ impl Gate {
         let secrets = Secrets { session: random_secret(), next_token: random_secret() };
         let cookie = self.access().sign_in(token, secrets)?;
         self.next_link.send_replace(self.link());
-        Some(([(header::SET_COOKIE, cookie)], Html(view::forward_page(target).into_string())).into_response())
+        let page = Html(view::forward_page(target).into_string());
+        Some(([(header::SET_COOKIE, cookie)], Extension(NewSession), page).into_response())
     }
 }
 

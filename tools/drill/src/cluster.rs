@@ -167,7 +167,8 @@ impl Node {
             child: None,
             is_paused: false,
         };
-        fs::create_dir_all(&node.setup.folder).map_err(failed("its folder cannot be made"))?;
+        quire_command::private::create_folder(&node.setup.folder)
+            .map_err(failed("its folder cannot be made"))?;
         fs::write(node.file_path("toml"), node.config())
             .map_err(failed("its configuration cannot be written"))?;
         Ok(node)

@@ -53,7 +53,7 @@ impl Journal {
     /// Creates a journal that writes its history to `path`.
     pub fn create(path: &Path, partitions: u32) -> io::Result<Journal> {
         let inner = JournalState {
-            recorder: Recorder::new(BufWriter::new(File::create(path)?)),
+            recorder: Recorder::new(BufWriter::new(quire_command::private::create_file(path)?)),
             checker: Checker::default(),
             transfers: TransferChecker::default(),
             partitions,

@@ -532,7 +532,7 @@ impl WorkDir {
         let Some(wanted) = wanted else {
             return quire_command::local::temporary_folder().map(WorkDir::Temporary);
         };
-        fs::create_dir_all(wanted).map_err(|error| Failure::file(wanted, &error))?;
+        quire_command::private::create_folder(wanted).map_err(|error| Failure::file(wanted, &error))?;
         let mut files = fs::read_dir(wanted).map_err(|error| Failure::file(wanted, &error))?;
         match files.next() {
             None => Ok(WorkDir::Wanted(wanted.to_owned())),

@@ -85,7 +85,7 @@ impl Cluster {
         new.truncate(brokers_to_add(args.brokers, 1 + existing.len(), data)?);
         let added = if embedded::is_new_data_dir(data) { 0 } else { new.len() };
         let addresses = addresses.with_next_ports(existing.len() + new.len())?;
-        let shared = environment.builder(addresses.len())?;
+        let shared = environment.builder(addresses.len())?.expose_kafka(args.expose);
         let builder =
             |at: &Addresses, dir: &Path| at.apply(shared.clone().data_dir(dir), addresses.len() > 1);
         let first = builder(&addresses[0], data);

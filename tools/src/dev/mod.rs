@@ -42,9 +42,9 @@ const DEFAULT_PROFILE_NAME: &str = "dev";
 #[derive(Debug, Args)]
 #[command(after_help = "\
 It listens on 127.0.0.1:9440 and serves metrics on 127.0.0.1:9644, or on the next free ports. Kafka's clients connect to
-127.0.0.1:9092, without encryption: everybody on this machine is an administrator there. It makes a certificate
-authority and certificates in its data folder; and writes the profile \"dev\", or the one named, which is then used by
-default. The profile of another running broker is kept and stays the default; the new profile is then named
+127.0.0.1:9092 as administrators, without encryption. On Linux, that port admits only your account and root. It makes a
+certificate authority and certificates in its data folder; and writes the profile \"dev\", or the one named, which is then
+used by default. The profile of another running broker is kept and stays the default; the new profile is then named
 \"dev-2\". --profile ./FILE.toml writes that file and does not change the default. After --ephemeral, profiles and the
 default are as they were before.
 
@@ -269,12 +269,14 @@ fn print_ready(
 
 /// Prints where Kafka's clients connect, and which permissions they have.
 fn print_kafka_info(args: &DevArgs, cluster: &Cluster, kafka: Option<&str>) {
-    let who = if args.expose { "who reaches this port" } else { "on this machine" };
+    let who = match args.expose {
+        true => "everybody who reaches this port is an administrator there",
+        false if cfg!(target_os = "linux") => "only your account and root can connect, as administrators",
+        false => "everybody on this machine is an administrator there",
+    };
     let note = |clients: &str, address: &str| {
         let address = Palette::stderr().bold(address).into_owned();
-        output::note(&format!(
-            "{clients}: {address} (not encrypted; everybody {who} is an administrator there)"
-        ));
+        output::note(&format!("{clients}: {address} (not encrypted; {who})"));
     };
     match kafka {
         Some(kafka) => note("Kafka's clients", kafka),

@@ -34,6 +34,7 @@ mod incidents;
 mod kafka;
 mod kubernetes;
 mod lag_metrics;
+mod leaks;
 mod links;
 mod logs;
 mod mirrors;

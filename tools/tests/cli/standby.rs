@@ -130,6 +130,7 @@ fn failover_keeps_transactions_whole_and_the_return_saves_the_lost_ones() {
             ["t", false, 0, [4]]
         ])
     );
+    crate::leaks::assert_all_private(&primary.home.path().join("lost"));
     let saved =
         std::fs::read_to_string(primary.home.path().join("lost/debits.ndjson")).expect("it was saved");
     let values = saved.lines().map(|line| serde_json::from_str::<Value>(line).expect(line)["value"].clone());

@@ -4,10 +4,18 @@ use super::*;
 
 const PAUSE: Duration = Duration::from_millis(100);
 
+/// Opens a log that other replicas can repair, so that it writes no marker.
 fn open_log(rig: &mut Rig, index: u32) -> PartitionHandle {
+    open_with(
+        rig,
+        index,
+        Assignment { repairs_holes: true, ..Assignment::alone(BrokerId(0), LeaderEpoch(1)) },
+    )
+}
+
+fn open_with(rig: &mut Rig, index: u32, assignment: Assignment) -> PartitionHandle {
     let id = TopicPartition { partition: PartitionIndex(index), ..PARTITION };
-    let shared =
-        SharedPartition::new(id, false, mpsc::channel(1).0, single_replica(LeaderEpoch(1)), Arc::default());
+    let shared = SharedPartition::new(id, false, mpsc::channel(1).0, Arc::new(assignment), Arc::default());
     let shared = Arc::new(shared);
     rig.apply_and_run(Event::Open(shared.clone()));
     PartitionHandle::of(shared)
@@ -70,6 +78,22 @@ fn a_record_of_a_quiet_log_costs_one_sync() {
         append(&mut rig, &logs[0]);
     }
     assert_eq!(rig.disk.counters().syncs - syncs_before, 5);
+}
+
+#[test]
+fn idle_logs_with_one_replica_take_turns_for_one_marker_each() {
+    let mut rig = Rig::unopened(SimDisk::new(1), TopicConfig::default(), LeaderEpoch(1));
+    rig.shard.idle = IdleLogs::new(9 * PAUSE, 2);
+    let logs = [0, 1].map(|index| open_with(&mut rig, index, Assignment::alone(BrokerId(0), LeaderEpoch(1))));
+    logs.iter().chain(&logs).for_each(|log| append(&mut rig, log));
+
+    let before = rig.disk.counters();
+    assert_eq!(next_round(&mut rig), (RETENTION_INTERVAL, vec![]));
+    assert_eq!(next_round(&mut rig), (RETENTION_INTERVAL, vec![0]));
+    assert_eq!(next_round(&mut rig), (PAUSE, vec![1]));
+    assert_eq!(next_round(&mut rig), (RETENTION_INTERVAL - PAUSE, vec![]));
+    let after = rig.disk.counters();
+    assert_eq!((after.syncs - before.syncs, after.dir_syncs - before.dir_syncs), (0, 2));
 }
 
 #[test]

@@ -43,6 +43,36 @@ fn a_log_without_appends_leaves_the_ring_when_other_shards_have_moved_it() {
 }
 
 #[test]
+fn a_quiet_log_writes_no_marker_for_a_batch_that_the_journal_has() {
+    let (mut rig, _journal) = with_journaled_record();
+    rig.shard.idle = IdleLogs::new(Duration::ZERO, 1);
+    // The log's first record has bypassed the journal, and gets a marker.
+    (0..2).for_each(|_| rig.advance_and_run(RETENTION_INTERVAL));
+    assert_eq!(rig.produce_once("third"), [Ok(2)]);
+
+    let before = rig.disk.counters();
+    (0..4).for_each(|_| rig.advance_and_run(RETENTION_INTERVAL));
+    let after = rig.disk.counters();
+    assert_eq!((after.syncs, after.dir_syncs), (before.syncs, before.dir_syncs));
+}
+
+#[test]
+fn damage_to_a_last_batch_that_bypassed_the_journal_is_not_a_torn_write() {
+    let (mut rig, _journal) = with_journaled_record();
+    rig.shard.idle = IdleLogs::new(Duration::ZERO, 1);
+    assert_eq!(rig.produce_once(&"x".repeat(150_000)), [Ok(2)]);
+    (0..2).for_each(|_| rig.advance_and_run(RETENTION_INTERVAL));
+
+    let dir = test_store(&rig.disk).partition_dir(PARTITION);
+    rig.disk.crash(&CrashOptions { data: Survival::Nothing, names: Survival::Nothing });
+    rig.disk.flip_bit(&dir.join("00000000000000000000-00000000.log"), 100_000, 0);
+    let options = quire_storage::LogOptions::default();
+    let (_, report) = Log::open(Arc::new(rig.disk.fork(2)), &dir, PARTITION, options).expect("it opens");
+    assert_eq!(report.corruption.map(|damage| damage.offset), Some(Offset(2)));
+    assert!(report.torn_tail.is_none());
+}
+
+#[test]
 fn a_removed_log_keeps_its_records_and_leaves_the_ring() {
     let (mut rig, journal) = with_journaled_record();
     rig.apply_and_run(Event::Remove { partition: PARTITION, done: oneshot::channel().0 });

@@ -9,11 +9,13 @@ use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use axum::extract::State;
+use axum::extract::{Request, State};
 use axum::http::{StatusCode, Uri, header};
+use axum::middleware::map_request;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
+use quire_base::http::is_own_host;
 use quire_base::tasks::{blocking, spawn};
 use quire_engine::controller::image::Partition;
 use quire_protocol::{CollectBTree, TopicId, TopicPartition};
@@ -62,12 +64,16 @@ impl AdminListener {
     /// Serves from before the broker opens its logs until after it has closed them.
     pub(crate) fn serve(self, progress: StartProgress) -> AdminServer {
         let admin = AdminState { context: Arc::default(), progress, watchdog: Watchdog::default() };
-        let router = Router::new()
+        let mut router = Router::new()
             .route("/metrics", get(metrics))
             .route("/healthz", get(healthz))
             .route("/readyz", get(readyz))
             .route("/topics", get(list_topics))
             .with_state(admin.clone());
+        // On other addresses, monitoring uses names that the broker cannot know.
+        if self.address().is_ok_and(|address| address.ip().to_canonical().is_loopback()) {
+            router = router.layer(map_request(check_host));
+        }
         let (end, mut ending) = StopSignal::new();
         let serving = axum::serve(connections::LimitedListener::new(self.0), router)
             .with_graceful_shutdown(async move { ending.wait_for_stop().await });
@@ -140,6 +146,16 @@ impl IntoResponse for Unavailable {
     fn into_response(self) -> Response {
         (StatusCode::SERVICE_UNAVAILABLE, self.0 + "\n").into_response()
     }
+}
+
+/// Keeps web pages from reading a server on loopback. Browsers always send `Host`, and some health checks do not.
+async fn check_host(request: Request) -> Result<Request, (StatusCode, &'static str)> {
+    let host = request.headers().get(header::HOST);
+    if host.is_some_and(|host| !is_own_host(host.to_str().unwrap_or_default(), &[])) {
+        let why = "the admin server is on loopback, so the host must be localhost or an IP address\n";
+        return Err((StatusCode::MISDIRECTED_REQUEST, why));
+    }
+    Ok(request)
 }
 
 async fn metrics(State(admin): State<AdminState>) -> Response {

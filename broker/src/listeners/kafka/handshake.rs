@@ -97,6 +97,10 @@ async fn log_in_and_serve(
     if context.cluster.is_removed() {
         return Ok(());
     }
+    #[cfg(target_os = "linux")]
+    if listener.listen.is_private {
+        check_account(&socket, address).await?;
+    }
     let mut stopping = context.stopping.clone();
     // Boxed, to keep the future of an idle connection small.
     let authenticating = timeout(limits::HELLO_TIME_MAX, Box::pin(authenticate(socket, listener, context)));
@@ -137,6 +141,26 @@ async fn log_in_and_serve(
     // Send TLS's close_notify, if that needs no waiting.
     let _ = stream.shutdown().now_or_never();
     ended
+}
+
+/// Admits the accounts that can also read the data directory: the broker's, and root.
+#[cfg(target_os = "linux")]
+async fn check_account(socket: &TcpStream, client: SocketAddr) -> Result<(), CloseReason> {
+    let server = socket.local_addr().map_err(|_| CloseReason::Gone)?;
+    let connection = quire_base::socket_owner::Connection { client, server };
+    let why = match quire_base::tasks::blocking(move || connection.client_user_id()).await {
+        Ok(Some(user)) if user == 0 || user == rustix::process::geteuid().as_raw() => return Ok(()),
+        Ok(Some(user)) => format!("the client runs under another account (uid {user})"),
+        // A probe of the port has disconnected already.
+        Ok(None) if socket.peek(&mut [0]).now_or_never().is_some_and(|read| !matches!(read, Ok(1))) => {
+            return Err(CloseReason::Gone);
+        }
+        Ok(None) => "no process of this machine has the client's socket".to_owned(),
+        Err(error) => format!("the client's account is unknown ({error})"),
+    };
+    Err(CloseReason::rejected(format!(
+        "{why}, and this port admits only the broker's account and root; with --expose, everybody who reaches it is an administrator"
+    )))
 }
 
 async fn authenticate(

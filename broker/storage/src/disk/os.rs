@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::fs::{self, File, TryLockError};
 use std::io::{self, IoSlice};
 use std::ops::Range;
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -37,6 +37,18 @@ impl OsDisk {
     /// share a process.
     pub fn syncs_of_this_thread() -> u64 {
         SYNC_COUNT.get()
+    }
+
+    /// Removes the permissions of other accounts from a file or a directory.
+    ///
+    /// # Errors
+    /// If the path is missing, or is open to others and belongs to another account.
+    pub fn make_private(path: &Path) -> io::Result<()> {
+        let mode = path.metadata()?.permissions().mode();
+        if mode & 0o077 == 0 {
+            return Ok(());
+        }
+        fs::set_permissions(path, fs::Permissions::from_mode(mode & !0o077))
     }
 }
 

@@ -33,6 +33,7 @@ use crate::segment::Segment;
 use crate::shared::SharedLog;
 use crate::small_file::{self, ReplaceError};
 use crate::suspicion::Suspicion;
+use crate::synced_end;
 use crate::transactions::TransactionSnapshot;
 use crate::unwritten;
 
@@ -63,6 +64,8 @@ pub enum JobKind {
     Retain,
     /// Writes a checkpoint and indexes.
     Checkpoint,
+    /// Records how far the segments are synced, without a checkpoint.
+    MarkSynced,
     /// Truncates or resets the log.
     Cut,
     /// Stores or clears the mark that the replica may lack committed records.
@@ -149,6 +152,8 @@ pub(crate) enum MaintenanceWork {
     Roll(RollWork),
     Retain(RetentionWork),
     Checkpoint(CheckpointWork),
+    /// Records that the segments are synced up to this offset.
+    MarkSynced(Offset),
     Cut(TruncateWork),
     /// A truncation with nothing to remove.
     CutNothing,
@@ -173,6 +178,7 @@ impl MaintenanceWork {
             MaintenanceWork::Roll(_) => JobKind::Roll,
             MaintenanceWork::Retain(_) | MaintenanceWork::DeleteAside(_) => JobKind::Retain,
             MaintenanceWork::Checkpoint(_) => JobKind::Checkpoint,
+            MaintenanceWork::MarkSynced(_) => JobKind::MarkSynced,
             MaintenanceWork::Cut(_) | MaintenanceWork::CutNothing => JobKind::Cut,
             MaintenanceWork::UpdateSuspicion(_) => JobKind::UpdateSuspicion,
             MaintenanceWork::Swap(_) => JobKind::Swap,
@@ -289,6 +295,7 @@ pub(crate) enum MaintenanceDone {
     CutNothing,
     CutRefused,
     AsideDeleted,
+    SyncedMarked,
     SuspicionUpdated(SuspicionUpdate),
     Compacted {
         manifest: Manifest,
@@ -541,6 +548,10 @@ impl JobContext {
             MaintenanceWork::Roll(work) => self.roll_segment(work),
             MaintenanceWork::Retain(work) => self.apply_retention(work),
             MaintenanceWork::Checkpoint(work) => self.write_checkpoint(work),
+            MaintenanceWork::MarkSynced(end) => {
+                synced_end::advance_marker(&*self.disk, &self.dir, end);
+                Ok(MaintenanceDone::SyncedMarked)
+            }
             MaintenanceWork::Cut(work) => self.truncate_or_reset(work),
             MaintenanceWork::CutNothing => Ok(MaintenanceDone::CutNothing),
             MaintenanceWork::DeleteAside(files) => {

@@ -7,6 +7,7 @@ use quire_protocol::ids::TopicPartition;
 use quire_protocol::sync::lock;
 
 use super::entry::{self, Entry, EntryKind, FramePlace};
+use super::erasure::RingContents;
 use super::ring::{BLOCK_BYTES, COMMIT_BYTES_MAX, CommitBuffer, Ring, RingName};
 use super::{Journal, StagedFrames, Status, marker};
 use crate::disk::OpenMode;
@@ -57,13 +58,15 @@ impl Journal {
 
         let mut locations = Vec::with_capacity(works.len());
         for work in works {
-            if commit.padded_len_with(entry_len(work)) > room {
+            let len = commit.padded_len_with(entry_len(work));
+            if len > room {
                 locations.push(None);
                 continue;
             }
             let mut state = self.state();
             // A commit that fails can still reach the disk.
             state.index.log(work.partition).last_commit = Some(position);
+            state.contents.add(work.partition.topic, position + len);
             let is_first = state.index.live(work.partition).is_empty();
             drop(state);
             let kind = if is_first { EntryKind::First } else { EntryKind::Next };
@@ -179,6 +182,7 @@ impl Journal {
         state.ring = None;
         state.set_positions(0..0);
         state.marked_head = 0;
+        state.contents = RingContents::default();
         state.index.forget_before(u64::MAX);
         Ok(())
     }

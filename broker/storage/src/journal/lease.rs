@@ -58,6 +58,7 @@ impl Journal {
         let tail = state.stored_tail;
         state.index.forget_before(tail);
         let capacity = self.0.options.capacity;
+        state.forget_overwritten_topics();
         let is_unused = capacity > 0 && !state.accepts_frames(capacity);
         let blocker =
             state.index.partitions().next().filter(|id| is_unused && state.index.holds_only_copy(*id));

@@ -8,10 +8,12 @@
 //!
 //! `commit` writes `staged` frames to the `ring`, whose `entry`s the `index` tracks. After a crash `scan` rebuilds the index, `replay`
 //! loads the frames of one log, and recovery reads them through an `overlay`. A `lease` makes an open log responsible for syncing its
-//! segments. The `marker` records how far the ring is synced, so that a start notices the `loss` of commits.
+//! segments. The `marker` records how far the ring is synced, so that a start notices the `loss` of commits. The `erasure` of a
+//! deleted topic replaces the ring.
 
 mod commit;
 mod entry;
+mod erasure;
 mod index;
 mod lease;
 mod loss;
@@ -31,6 +33,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use quire_protocol::ids::TopicPartition;
 use quire_protocol::sync::lock;
 
+use self::erasure::RingContents;
 use self::index::Index;
 use self::loss::JournalFiles;
 use self::replay::Replay;
@@ -92,6 +95,7 @@ struct State {
     ring: Option<Arc<Ring>>,
     status: Status,
     index: Index,
+    contents: RingContents,
     /// The position of the next commit.
     head: u64,
     /// The tail in the last synced commit. A recovery reads from here, so nothing after it may be overwritten.
@@ -105,10 +109,10 @@ struct State {
 
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 enum Status {
-    /// The ring, if there is one, is that of an earlier process, which may have seen a sync of it fail. It takes only void entries, and
-    /// is replaced once no log needs it.
+    /// The ring, if there is one, takes only void entries, and is replaced once no log needs it. It has frames of a deleted topic, or
+    /// is that of an earlier process, which may have seen a sync of it fail.
     #[default]
-    Inherited,
+    Retired,
     Open,
     /// A write or sync of the ring has failed.
     Failed,
@@ -151,7 +155,9 @@ impl Journal {
             files.record_loss(damage)?;
         }
 
-        let mut state = State { ring: files.ring.map(Arc::new), index: scanned.index, ..State::default() };
+        let contents = if files.ring.is_some() { RingContents::Unknown } else { RingContents::default() };
+        let mut state =
+            State { ring: files.ring.map(Arc::new), index: scanned.index, contents, ..State::default() };
         state.set_positions(scanned.tail..scanned.head);
         options.capacity = if capacity < CAPACITY_MIN { 0 } else { capacity - capacity % BLOCK_BYTES };
         let state = Mutex::new(state);
@@ -218,7 +224,7 @@ impl Journal {
         if state.index.tail().is_some() {
             return Ok(false);
         }
-        state.status = Status::Inherited;
+        state.status = Status::Retired;
         drop(state);
         self.remove_ring(&writer).map(|()| true)
     }
@@ -260,7 +266,7 @@ impl State {
     fn accepts_frames(&self, capacity: u64) -> bool {
         match self.status {
             Status::Open => self.used_bytes() < capacity / 8 * 7,
-            Status::Inherited | Status::Retrying => capacity > 0 && self.index.tail().is_none(),
+            Status::Retired | Status::Retrying => capacity > 0 && self.index.tail().is_none(),
             Status::Failed => false,
         }
     }

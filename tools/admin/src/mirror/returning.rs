@@ -1,6 +1,6 @@
 //! `quire mirror return`: makes a cluster the mirror of its former standby, after saving the records that the standby lacks.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, BufWriter, Write};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -13,6 +13,7 @@ use quire_command::advice;
 use quire_command::failure::{Exit, Failure};
 use quire_command::flags::JsonArg;
 use quire_command::output::{self, Palette, counted, one_line};
+use quire_command::private;
 use quire_command::record_format::{self, RecordView};
 use quire_command::retry::FOLLOW_RETRY_TIMEOUT;
 use quire_command::time;
@@ -76,7 +77,7 @@ pub(super) async fn run(client: &Client, args: &ReturnArgs) -> Result<Exit, Fail
         );
         question::require_confirmation(&question, "nothing changed")?;
     }
-    fs::create_dir_all(&args.save).map_err(|error| cannot_save(&args.save, &error))?;
+    private::create_folder(&args.save).map_err(|error| cannot_save(&args.save, &error))?;
     let (admin, selection) = (client.admin(), args.topics.selection());
     let mut topics = repeat(args, async || admin.begin_return(&args.source, &selection).await).await?;
     let mut saved = Vec::new();
@@ -248,7 +249,7 @@ fn create_file(dir: &Path, topic: &str) -> io::Result<(PathBuf, BufWriter<File>)
     let stem = &topic[..topic.floor_char_boundary(240)];
     let mut path = dir.join(format!("{stem}.ndjson"));
     for number in 2_u32.. {
-        match File::create_new(&path) {
+        match private::create_file(&path) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
                 path = dir.join(format!("{stem}~{number}.ndjson"))
             }

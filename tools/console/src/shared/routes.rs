@@ -11,7 +11,7 @@ use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::middleware::{Next, from_fn_with_state, map_response};
 use axum::response::{Html, IntoResponse, Redirect, Response};
 use axum::routing::{get, post};
-use axum::{Form, Router, ServiceExt};
+use axum::{Extension, Form, Router, ServiceExt};
 use futures_util::{FutureExt, StreamExt, stream};
 use maud::html;
 use quire_command::failure::Failure;
@@ -24,6 +24,7 @@ use super::exposure::Exposure;
 use super::log;
 use crate::access::{self, Refusal};
 use crate::server::{add_security_headers, refuse, split_token};
+use crate::session_path::{self, NewSession};
 use crate::{assets, site, view};
 
 const SIGN_IN_BYTES_MAX: usize = 64 * 1024;
@@ -73,7 +74,9 @@ impl Gate {
 
 pub fn router(gate: Arc<Gate>) -> Router {
     let to_start = async || Redirect::to("/");
-    Router::new()
+    // With HTTPS the cookie is `Secure`, and its prefix `__Host-` requires the path `/`.
+    let is_local = gate.exposure == Exposure::Loopback;
+    let router = Router::new()
         .route("/login", post(sign_in).get(to_start).layer(DefaultBodyLimit::max(SIGN_IN_BYTES_MAX)))
         .route("/logout", post(sign_out).get(to_start))
         .route("/session", get(current_user))
@@ -83,7 +86,8 @@ pub fn router(gate: Arc<Gate>) -> Router {
         .route("/healthz", get(async || "ok\n"))
         .merge(assets::routes())
         .layer(map_response(add_security_headers))
-        .with_state(gate)
+        .with_state(gate);
+    if is_local { session_path::nest(router) } else { router }
 }
 
 async fn check_source(State(gate): State<Arc<Gate>>, request: Request, next: Next) -> Response {
@@ -111,7 +115,8 @@ async fn sign_in(
         Ok(secret) => {
             gate.end_session(&headers);
             log(&format!("{user} signed in from {browser}"));
-            ([(header::SET_COOKIE, gate.cookie(&secret))], Redirect::to(&target)).into_response()
+            ([(header::SET_COOKIE, gate.cookie(&secret))], Extension(NewSession), Redirect::to(&target))
+                .into_response()
         }
         Err(error) => {
             let (status, message) = report(&error, browser);

@@ -82,7 +82,7 @@ pub fn sign_in_page(target: &str, has_wrong_token: bool) -> Markup {
             }
         } }
     };
-    render_document("Sign in", html! {}, body)
+    render_document("Sign in", session_script(), body)
 }
 
 /// The form of a shared console. It leads to `target`.
@@ -105,7 +105,7 @@ pub fn password_page(target: &str, user: &str, notice: Markup) -> Markup {
             p.muted { "Use your Quire user. An administrator sets its password with " code { (advice!("user password")) } "." }
         } }
     };
-    render_document("Sign in", html! {}, body)
+    render_document("Sign in", session_script(), body)
 }
 
 /// The page in place of the form, if the password would not be encrypted.
@@ -124,10 +124,14 @@ pub fn forward_page(target: &str) -> Markup {
     render_document("Signed in", head, html! { body { main.narrow { a href=(target) { "Continue" } } } })
 }
 
+fn session_script() -> Markup {
+    html! { @for address in assets::addresses("session.js") { script defer src=(address) {} } }
+}
+
 fn render_document(title: &str, head: Markup, body: Markup) -> Markup {
     html! {
         (DOCTYPE)
-        html lang="en" {
+        html lang="en" data-root="/" {
             head {
                 meta charset="utf-8";
                 meta name="viewport" content="width=device-width, initial-scale=1";

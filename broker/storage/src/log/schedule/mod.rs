@@ -416,7 +416,24 @@ impl Log {
             self.maintenance.checkpoint.is_overdue = true;
             return Some(MaintenanceWork::Checkpoint(self.checkpoint_work(false)));
         }
+        if self.maintenance.due.remove(DueJob::MarkSynced) && self.needs_synced_marker() {
+            self.maintenance.marked_end = self.synced_end();
+            return Some(MaintenanceWork::MarkSynced(self.maintenance.marked_end));
+        }
         None
+    }
+
+    /// Whether recovery could mistake damage to synced frames for a torn tail: neither the checkpoint nor a marker covers them, and
+    /// the journal has no copy.
+    pub fn needs_synced_marker(&self) -> bool {
+        let covered_end = self.maintenance.checkpoint.offset.max(self.maintenance.marked_end);
+        let is_checkpoint_due = self.maintenance.due.contains(DueJob::Checkpoint);
+        covered_end < self.synced_end() && !is_checkpoint_due && !self.is_poisoned() && !self.is_corrupt()
+    }
+
+    /// Schedules the marker that [`Log::needs_synced_marker`] asks for. It costs one sync.
+    pub fn request_synced_marker(&mut self) {
+        self.maintenance.due.insert(DueJob::MarkSynced);
     }
 
     /// Whether the log reaches this offset after a power loss, once the segments before it are deleted.
@@ -708,7 +725,7 @@ impl Log {
                 completed.cut = Some(self.apply_truncation(*done));
                 completed.space = true;
             }
-            MaintenanceDone::AsideDeleted => {}
+            MaintenanceDone::AsideDeleted | MaintenanceDone::SyncedMarked => {}
             MaintenanceDone::CutNothing => {
                 self.maintenance.due.cut = None;
                 completed.cut = Some(self.tail.next_offset);
@@ -716,6 +733,8 @@ impl Log {
             }
             MaintenanceDone::CutRefused => {
                 self.maintenance.due.cut = None;
+                // The job has removed the marker.
+                self.maintenance.marked_end = Offset::ZERO;
                 completed.is_cut_refused = true;
                 completed.space = true;
             }

@@ -18,6 +18,8 @@ pub(crate) struct Maintenance {
     pub(crate) directory: DirectoryState,
     pub(crate) allocation: Allocation,
     pub(crate) checkpoint: StoredCheckpoint,
+    /// The synced end in the last marker that a job was started for.
+    pub(crate) marked_end: Offset,
     /// The segment that was active when the manifest was marked as transactional, until the first such frame is written.
     pub(crate) segment_at_mark: Option<SegmentName>,
     /// The reason of the latest request to delete segments.
@@ -70,6 +72,8 @@ pub(crate) enum DueJob {
     MarkBehind,
     Seal,
     Checkpoint,
+    /// An idle log records how far its segments are synced.
+    MarkSynced,
 }
 
 impl DueJobs {

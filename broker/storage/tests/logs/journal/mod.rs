@@ -1,6 +1,7 @@
 //! Several logs that share a journal on a simulated disk.
 
 mod cases;
+mod erasure;
 mod loss;
 mod model;
 
