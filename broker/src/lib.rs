@@ -27,7 +27,7 @@
 //! Brokers in one process share no state, except that each raises the process's limit of open files. Network
 //! I/O runs on the tokio runtime that calls [`Builder::start`]; partitions run on the broker's own threads.
 //!
-//! Items that these pages do not show are no stable API. They are public for the `quire` binary and the tests.
+//! Items that these pages do not show are not a stable API. They are public for the `quire` binary and the tests.
 #![forbid(unsafe_code)]
 
 #[doc(hidden)]

@@ -7,7 +7,7 @@ use std::sync::OnceLock;
 use quire_protocol::ErrorCode;
 use quire_protocol::advice::{Advice, Command, Sentence};
 
-/// Who runs the commands of a sentence.
+/// The user who runs the commands of a sentence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Audience {
     /// This client's user, except for the commands that grant it something.

@@ -1,11 +1,12 @@
-//! Which releases of brokers and native clients work together.
+//! The releases of brokers and native clients that work together.
 
 use semver::Version;
 
 /// The previous release. Brokers and native clients refuse each other's hello if it names an older one.
 pub const OLDEST_SUPPORTED: Version = Version::new(0, 1, 6);
 
-/// Returns true if `version` is before [`OLDEST_SUPPORTED`]. Every release sends its version, so other text is not from an old one.
+/// Returns true if `version` is before [`OLDEST_SUPPORTED`]. Text that is not a version is accepted, because every old
+/// release sends a valid version.
 pub fn is_too_old(version: &str) -> bool {
     Version::parse(version).is_ok_and(|version| version < OLDEST_SUPPORTED)
 }

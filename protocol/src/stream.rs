@@ -6,7 +6,6 @@
 use std::num::NonZeroU32;
 
 use bytes::Bytes;
-
 use prost::Message;
 
 use crate::advice::Advice;

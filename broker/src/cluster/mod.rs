@@ -123,7 +123,7 @@ pub enum ClusterError {
     /// Another broker of the cluster runs a release that is too old for a rolling upgrade.
     #[error(transparent)]
     OldBroker(#[from] OldBroker),
-    /// A controller of the previous release does not raise the cluster to its own level.
+    /// A controller of the previous release refused to raise the cluster's feature level to the floor.
     #[error(
         "the cluster has not finished its upgrade to {OLDEST_SUPPORTED} ({0}); finish that first, or stop all brokers and start them \
          with this release"

@@ -100,8 +100,10 @@ impl Registration {
         }
     }
 
-    /// Has a controller of the previous release raise the cluster's level, which that release does only at a feature's first use. This
-    /// broker uses those features without a check, and the previous release ignores the data of a feature that is not enabled.
+    /// Asks the controller to raise the cluster's level to the floor.
+    ///
+    /// A controller of the previous release raises the level only at a feature's first use. This broker uses those features without a
+    /// check, and the previous release ignores the data of a feature that is not enabled.
     async fn raise_to_floor(&self) -> Result<(), ClusterError> {
         let mut wait_log = WaitLogger::new("the cluster's feature level is not raised yet");
         while self.metadata.image().level() < Level::FLOOR {

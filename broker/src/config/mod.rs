@@ -6,7 +6,7 @@
 //! A large section, such as `[archive]`, has both stages in a file of its own. To add an option, give it a field in each stage, and
 //! document it in `config/quire.toml`.
 //!
-//! This module is no stable API. It is public for the `quire` binary and the tests.
+//! This module is not a stable API. It is public for the `quire` binary and the tests.
 
 mod archive;
 mod budgets;
@@ -47,7 +47,7 @@ pub use security::KafkaSecurity;
 
 /// A broker's checked configuration, for [`Builder::config`](crate::Builder::config). `config/quire.toml` lists every option with its
 /// default and its cost.
-// The fields are hidden, because they are no stable API.
+// The fields are hidden, because they are not a stable API.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Config {
     #[doc(hidden)]

@@ -18,7 +18,6 @@ use quire_shard::metadata_log::ProposeError;
 use super::access::{self, Operation, Resource};
 use super::caller::Caller;
 use super::{audit, topics};
-
 use crate::usage::collect_disk_usage;
 
 /// Fails unless the caller may administer the cluster. A request with many items is rejected as a whole with this.

@@ -20,8 +20,8 @@ const LEASE_WAIT_MAX: Duration = Duration::from_secs(12);
 const CUT_OFF_DELAY: Duration = Duration::from_millis(1500);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Holds a native request that arrived at `since`, while the partition may have another leader. The request is then answered as
-/// soon as the lease is back, and clients leave for another leader during the wait.
+/// Holds a native request that arrived at `since`, while the partition may have another leader. The broker responds as soon as
+/// its lease is renewed. During the wait, clients can move to another leader.
 pub(super) async fn wait_for_lease(caller: &Caller, id: TopicPartition, since: Instant) {
     let context = &caller.context;
     let must_wait = || {

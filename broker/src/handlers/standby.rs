@@ -58,7 +58,6 @@ pub(crate) async fn restore_point(caller: &Caller, topics: BTreeSet<TopicId>) ->
 /// Notes that a standby copies these topics.
 pub(crate) async fn note_copies(caller: &Caller, standby_id: &str, mut topics: BTreeSet<TopicId>) {
     let image = caller.image();
-
     topics.retain(|id| image.topic(image.translate_id(*id)).is_some_and(|topic| may_read(caller, topic)));
     let client = format!("{} at {}", caller.principal, caller.host);
     let note = CopyNote { standby_id: standby_id.to_owned(), client, topics };

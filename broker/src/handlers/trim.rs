@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quire_base::tasks::join_all;
-use quire_engine::controller::{self};
+use quire_engine::controller;
 use quire_protocol::{ErrorCode, Offset, PartitionIndex, TopicId, TopicPartition, limits};
 use quire_shard::PartitionHandle;
 use quire_shard::error::{RequestError, Result};

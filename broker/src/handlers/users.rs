@@ -113,7 +113,6 @@ pub(crate) async fn set_credential(caller: &Caller, name: &str, given: SaltedPas
 }
 
 pub(crate) async fn delete_credential(caller: &Caller, name: &str, mechanism: ScramMechanism) -> Result<()> {
-    authorize_credential_change(caller)?;
     update_user(caller, name, UserChange::DeleteCredential(mechanism), "SCRAM credential deleted").await
 }
 
@@ -129,14 +128,12 @@ pub(crate) async fn revoke(caller: &Caller, name: &str) -> Result<()> {
 
 /// Like [`revoke`], but also refuses a name that only tokens or outside certificates have.
 pub(crate) async fn revoke_principal(caller: &Caller, name: &str) -> Result<()> {
-    authorize_credential_change(caller)?;
     update_user(caller, name, UserChange::RevokePrincipal(new_certificate_series()), "principal revoked")
         .await
 }
 
 /// Keeps a name for a user that is not created yet.
 pub(crate) async fn reserve(caller: &Caller, name: &str) -> Result<()> {
-    authorize_credential_change(caller)?;
     update_user(caller, name, UserChange::Reserve(new_certificate_series()), "name reserved").await
 }
 

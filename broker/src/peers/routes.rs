@@ -1,7 +1,7 @@
 //! Routes the requests of other brokers to the features that have registered them.
 //!
 //! A request that has no handler yet fails with `UNAVAILABLE`, so that callers repeat it. `INVALID_REQUEST` means that this
-//! release does not know the request.
+//! release has no such request.
 
 use std::collections::HashMap;
 use std::mem::{Discriminant, discriminant};

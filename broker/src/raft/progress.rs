@@ -32,7 +32,7 @@ pub(crate) struct NodeProgress {
     pub(crate) silent_for: Option<Duration>,
 }
 
-/// The reason why the leader's point of view is not available.
+/// The metadata quorum's leader cannot be reached. Holds the reason.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "the metadata quorum has no leader that this broker reaches ({0}); try again, or start the brokers that are down"

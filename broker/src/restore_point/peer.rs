@@ -1,4 +1,4 @@
-//! The requests between brokers about restore points. They share one message.
+//! The requests between brokers about restore points. All use one protobuf message.
 
 use std::sync::Arc;
 

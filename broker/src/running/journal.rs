@@ -18,7 +18,7 @@ use crate::cluster::Cluster;
 use crate::config::Config;
 use crate::findings::{Finding, Reporter};
 use crate::health_checks::Check;
-use crate::identity::{BrokerIdentity, DataDirectoryError};
+use crate::identity::DataDirectoryError;
 
 /// How often the marker advances. After a power loss, damage to later commits looks like a torn write.
 const MARKER_INTERVAL: Duration = Duration::from_secs(1);
@@ -29,19 +29,19 @@ pub(super) struct OpenJournal {
     pub(super) journal: Journal,
     disk: Arc<dyn Disk>,
     dir: PathBuf,
-    identity: BrokerIdentity,
+    broker: BrokerId,
 }
 
 impl OpenJournal {
     pub(super) async fn open(
         settings: &Config,
         disk: Arc<dyn Disk>,
-        identity: BrokerIdentity,
+        broker: BrokerId,
     ) -> Result<OpenJournal, DataDirectoryError> {
         let dir = settings.broker.data_dir.clone();
         let options = JournalOptions::new(Arc::clone(&disk), &dir, settings.broker.journal_bytes);
         match spawn_blocking(move || Journal::open(options)).await.map_err(io::Error::other).flatten() {
-            Ok(journal) => Ok(OpenJournal { journal, disk, dir, identity }),
+            Ok(journal) => Ok(OpenJournal { journal, disk, dir, broker }),
             Err(error) => {
                 let source = io::Error::new(error.kind(), format!("reading its journal: {error}"));
                 Err(DataDirectoryError::Io { path: dir, source })
@@ -70,7 +70,7 @@ impl OpenJournal {
             return;
         }
 
-        let broker = self.identity.broker;
+        let broker = self.broker;
         if !has_sole_replica(&Metadata::image(&cluster.metadata), broker) {
             // The status lists the suspect replicas until they have caught up.
             if let Err(error) = blocking(move || disk.remove(&note)).await {

@@ -94,7 +94,7 @@ impl LogOpener<'_> {
         };
         refuse_old_cluster(&options).await?;
         let journal =
-            OpenJournal::open(self.settings, Arc::clone(&self.disk), self.directory.identity.clone()).await?;
+            OpenJournal::open(self.settings, Arc::clone(&self.disk), self.directory.identity.broker).await?;
         let mut cluster = Cluster::open(&options).await?;
         let late_partitions = LatePartitions::default();
         let early = features::start_early(&mut cluster, &options, &late_partitions);

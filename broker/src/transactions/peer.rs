@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn each_failed_marker_keeps_its_reason_and_an_older_broker_may_send_none() {
+    fn each_failed_marker_keeps_its_reason() {
         let outcomes = [
             Ok(MarkerStatus::Written),
             Err("disk full".into()),
@@ -226,10 +226,7 @@ mod tests {
         ];
         let response = encode_outcomes(&outcomes);
         assert_eq!(response.is_written, [true, false, true, false]);
-        assert_eq!(decode_outcomes(response.clone()), outcomes);
-        let older =
-            decode_outcomes(MarkersResponse { failures: Vec::new(), is_superseded: Vec::new(), ..response });
-        assert_eq!(Vec::from_iter(older.iter().map(|outcome| outcome.is_ok())), [true, false, true, false]);
+        assert_eq!(decode_outcomes(response), outcomes);
         let long = encode_outcomes(&[Err("é".repeat(2 * REASON_CHARS_MAX).into())]);
         assert_eq!(long.failures, ["é".repeat(REASON_CHARS_MAX)]);
     }

@@ -56,8 +56,7 @@ pub struct FeatureLevel {
     pub supported: u32,
     /// The level that a broker needs to read the current metadata.
     pub required: u32,
-    /// The oldest release that the current metadata does not rule out; `None` if it rules out every rollback. Deleted users, groups and
-    /// records can still prevent one.
+    /// The oldest release that the current metadata does not rule out; `None` if it rules out every rollback.
     pub oldest_rollback: Option<String>,
 }
 

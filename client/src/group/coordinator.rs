@@ -29,7 +29,7 @@ pub(crate) struct Coordinator {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum CoordinatorKind {
     Group,
-    /// A producer's lookup may enable transactions in the cluster, which rules out a rollback.
+    /// A producer's lookup may create the coordinators' topic.
     Transaction {
         may_enable: bool,
     },

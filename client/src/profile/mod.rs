@@ -628,15 +628,11 @@ mod tests {
     fn a_broken_profile_gets_its_line_and_cause() {
         let whole = text_with_key(&test_key());
         assert_eq!(error_for(&whole), None);
-        assert_eq!(error_for(&whole.replace('\n', "\r\n")), None);
+        assert_eq!(error_for(&whole.replace('\n', "\r\n    ")), None);
         for (text, expected) in [
             (text_with_key(test_key().trim_end_matches('"')), "line 8: a quote is not closed"),
             (text_with_key(&format!("\"{SECRET}")), "line 8: a quote is not closed"),
             (whole.replace("\"\"\"\nkey", "key"), "line 3: a quote is not closed"),
-            (
-                whole.replace('\n', "\n  "),
-                "line 3: the certificate has a -----BEGIN or -----END that does not start",
-            ),
             (
                 text_with_key(&test_key().replace('\n', " ")),
                 "line 8: the key has a -----BEGIN or -----END that",

@@ -66,7 +66,7 @@ impl Profile {
     }
 
     /// For the same cluster, with another user's certificate and key (PKCS #8). The transport is left out, because that user may
-    /// have another network, or a release that rejects the field.
+    /// have another network.
     pub(crate) fn with_user_identity(self, signed: &Certificate, key: &[u8]) -> Profile {
         let key = pem::encode("PRIVATE KEY", key);
         Profile {

@@ -30,7 +30,7 @@ pub struct Sentence {
     has_unknown_part: bool,
 }
 
-/// Says what a [`Command`] or a [`Sentence`] writes next.
+/// The kind of text that a [`Command`] or a [`Sentence`] writes next.
 #[derive(Clone, Copy)]
 pub(super) enum Mark {
     Command = 1,

@@ -343,7 +343,7 @@ pub enum Refusal {
     /// A permission on a prefix names the audit log.
     #[error("no prefix covers the audit log; grant it by name: {}", command!("acl add USER consume --topic __quire_audit"))]
     AuditNeedsName,
-    /// A name that is no setting of groups.
+    /// The name is not a group setting.
     #[error("{0}")]
     UnknownGroupSetting(Sentence),
     /// An invalid change of a group's settings.
@@ -510,7 +510,7 @@ impl Refusal {
     }
 }
 
-/// Fails if there are more than `max` of something.
+/// Fails if `count` exceeds `max`. `what` names the counted items in the refusal.
 pub(super) fn check_count(count: usize, what: &'static str, max: usize) -> Result<()> {
     if count > max { Err(Refusal::TooMany { what, max }) } else { Ok(()) }
 }

@@ -226,7 +226,7 @@ pub enum OffsetChange {
     },
     /// Stores this negative number of a Kafka client in place of an offset.
     SetNegative(i64),
-    /// Removes the committed offset. It stands in for a negative number while a broker is too old to load one.
+    /// Removes the committed offset.
     Remove,
 }
 

@@ -118,7 +118,7 @@ struct ReceivedPoint {
     transactional_groups: BTreeSet<Arc<str>>,
 }
 
-/// Whether a mirror asks its source for restore points. One that was stored without tracking does so after its next start.
+/// Whether a mirror asks its source for restore points. A mirror that was stored without tracking asks only after its next start.
 pub fn follows_points(mirror: &TopicMirror) -> bool {
     mirror.state == MirrorState::Copying && mirror.tracking.is_some() && mirror.topic_id.is_some()
 }

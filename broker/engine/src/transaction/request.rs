@@ -98,8 +98,7 @@ pub enum Request {
     /// Holds back the markers of new commits for a point. The response is [`Response::Done`], once earlier commits have all their markers.
     /// It does not wait for markers that have failed: the release reports their participants.
     HoldCommits(PointId),
-    /// Ends the hold, and fails unless it has lasted until now. The response is [`Response::Links`] after a hold by set, and else
-    /// [`Response::Done`].
+    /// Ends the hold, and fails unless it has lasted until now. The response is [`Response::Links`].
     ReleaseCommits(PointId),
     /// Reports on markers that the coordinator has asked for. The response is [`Response::Done`].
     MarkerResult {

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use quire_engine::controller::image::mirrors::MirrorState;
-
 use quire_engine::group::description::GroupDescription;
 use quire_engine::group::records::ShareRecord;
 use quire_protocol::rpc::peer::ShareStatus;

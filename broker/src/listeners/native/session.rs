@@ -94,7 +94,7 @@ impl Session {
         Throttle::new(&self.caller, kind, self.admitted.get().map_or("", |client| &client.client_id))
     }
 
-    /// A client of 0.1.6 does not know the message "advice" of streams.
+    /// Whether the client can decode the message "advice" of streams. A client of 0.1.6 cannot.
     pub(super) fn accepts_advice(&self) -> bool {
         self.admitted.get().is_some_and(|client| client.accepts_advice)
     }

@@ -40,7 +40,7 @@ impl Source {
         Ok(PointResponse { point, linked_topics: linked.collect_map(), bytes })
     }
 
-    /// Has the source note the topics that this cluster copies. Returns its cluster id and its report; `None` from Kafka.
+    /// Reports the topics that this cluster copies to the source. Returns the source's cluster id and report; `None` from Kafka.
     pub(crate) async fn topic_report(
         &self,
         own_id: &str,

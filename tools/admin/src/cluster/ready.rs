@@ -85,16 +85,11 @@ async fn wait_in_sync(client: &Client, args: &ReadyArgs, wait: &mut Wait) -> Res
 
 async fn check(client: &Client, args: &ReadyArgs) -> Result<InSyncCheck, Error> {
     let mut checked = client.admin().check_in_sync().await?;
-    checked.waiting_for = match checked.waiting_for {
-        Some(why) => Some(why),
-        None if args.ignore_addresses => None,
-        None => {
-            let mistake =
-                addresses::find_mistake_of_last_start(&client.admin().cluster_report().await?).await;
-            mistake.map(|why| {
-                format!("{why}; correct that and restart it, or if it is intended, add --ignore-addresses")
-            })
-        }
-    };
+    if checked.waiting_for.is_none() && !args.ignore_addresses {
+        let mistake = addresses::find_mistake_of_last_start(&client.admin().cluster_report().await?).await;
+        checked.waiting_for = mistake.map(|why| {
+            format!("{why}; correct that and restart it, or if it is intended, add --ignore-addresses")
+        });
+    }
     Ok(checked)
 }

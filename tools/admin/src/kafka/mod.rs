@@ -238,7 +238,7 @@ impl ListenerArgs {
             let profile = choice.load()?;
             profile.check()?;
             let fields = json!(profile);
-            // Other readers of PEM do not allow white space around the lines of base64.
+            // Profiles may indent their PEM blocks; other readers do not allow that.
             let pem = |name: &str| {
                 let text = fields[name].as_str().map(str::trim).filter(|text| !text.is_empty());
                 let text = text.ok_or_else(|| Failure::usage(format!("the profile has no {name}")))?;

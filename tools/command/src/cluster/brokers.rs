@@ -93,9 +93,9 @@ pub fn status_lines(report: &ClusterReport) -> Vec<StatusLine> {
 
 /// Returns a finding's effect and advice, with commands for this invocation's cluster.
 pub fn finding_detail(finding: &Finding) -> String {
-    let detail = finding.detail.clone();
+    let detail = &finding.detail;
     match finding.event_number.zip(finding.event_at) {
-        None => detail,
+        None => detail.clone(),
         Some((number, at)) => format!(
             "{detail}; that was at {}; once you have dealt with it: {}",
             crate::time::show_seconds(at),

@@ -36,8 +36,8 @@ pub(super) struct SuspectReport {
     pub found_in: Option<LeaderEpoch>,
 }
 
-/// Registers a broker and returns its new epoch. The first registration creates the cluster, and every one raises a cluster
-/// of an earlier release to the floor of the feature levels.
+/// Registers a broker and returns its new epoch. The first registration creates the cluster. A registration also raises
+/// the cluster's feature level to [`Level::FLOOR`], if the level is lower.
 ///
 /// A registering broker has restarted. It stays fenced, without leaderships and outside every ISR, until it
 /// heartbeats and has current metadata. Replicas that may lack acked records stop being eligible leaders.

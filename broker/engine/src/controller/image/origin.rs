@@ -16,7 +16,8 @@ use crate::shared_map::SharedMap;
 /// A restore and a recovery skip this many epochs, because the lost cluster may have used them.
 pub const EPOCHS_SKIPPED: u32 = 1 << 16;
 
-/// Former names are remembered from this level on. A log must give the same image in every release, so its older part remembers none.
+/// The image stores former names from this level on. Records below this level add no former name, because a log must give the same
+/// image in every release.
 const FORMER_NAMES_LEVEL: Level = Level(6);
 
 /// How a topic came to its name.
@@ -83,7 +84,7 @@ impl Topic {
         }
     }
 
-    /// Replaces a stored origin. A topic without one gets none, because a log must give the same image in every release.
+    /// Replaces a stored origin. A topic without a stored origin stays without one, because a log must give the same image in every release.
     pub(super) fn replace_origin(&mut self, origin: Origin) {
         self.stored_origin = self.stored_origin.and(Some(origin));
     }

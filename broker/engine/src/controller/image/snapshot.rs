@@ -25,7 +25,7 @@ use super::{Acl, Broker, DeletedTopic, Image, LogsOnDisk, Partition, PartitionLi
 use super::{quotas, throttles};
 
 /// The lowest snapshot version. Once the cluster's feature level is raised, the version is that level, so
-/// older brokers reject the snapshot.
+/// a broker with a lower level rejects the snapshot.
 const VERSION_MIN: u32 = 1;
 
 /// Bytes that are not an image this version understands.

@@ -62,8 +62,7 @@ pub(super) fn create(
         notes.set_uncapped_replicas(Some(uncapped));
     }
     throttles::check_lists(&notes, request.partitions)?;
-    let creator = request.creator;
-    quotas::check_partitions(image, creator.as_deref(), request.partitions)?;
+    quotas::check_partitions(image, request.creator.as_deref(), request.partitions)?;
     let id = random_topic_id(image, random);
     let mut partitions = assign_replicas(image, random, None, 0..request.partitions, replicas, chosen)?;
     inherit_leader_epochs(image, &request.name, &mut partitions);
@@ -77,7 +76,7 @@ pub(super) fn create(
         config,
         notes,
         created_at: now,
-        creator,
+        creator: request.creator,
         origin,
     }];
     if image.archive().is_some() {

@@ -1,4 +1,4 @@
-//! Topic defaults, settings without effect, manual replica assignment, and their compatibility with 0.1.0.
+//! Topic defaults, settings without effect, and manual replica assignment.
 
 use quire_engine::controller::image::Topic;
 use quire_protocol::OFFSETS_TOPIC;
