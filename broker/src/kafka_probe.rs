@@ -5,15 +5,13 @@ use quire_engine::controller::image::logins::ScramMechanism;
 use quire_kafka::{
     BrokerAddress, Client, ClientError, Login, SaslMechanism, Stage, TlsProblem, broker_addresses, printable,
 };
-use quire_protocol::limits;
+use quire_protocol::advice::Sentence;
+use quire_protocol::{command, limits, sentence};
 use tokio::time::timeout;
 
 use crate::config::HostPort;
 use crate::tls::roots::Bundle;
 use crate::tls::tcp;
-
-const CUT_OFF: &str = "the broker is cut off from its cluster: see 'quire cluster status'";
-const CHECK_CLOCKS: &str = "check the clocks, and 'quire cluster status'";
 
 /// Checks a Kafka listener with these credentials.
 #[derive(Default)]
@@ -61,7 +59,7 @@ impl KafkaProbe {
     ///
     /// # Errors
     /// A message that says what failed and what to do.
-    pub async fn look(&self, at: &HostPort) -> Result<KafkaView, String> {
+    pub async fn look(&self, at: &HostPort) -> Result<KafkaView, Sentence> {
         let identity = self.identity.as_ref().map(|(certificate, key)| (certificate.as_str(), key.as_str()));
         let tls = self.authority.as_ref().map(|authority| tcp::client_config(authority, identity));
         // The error is not shown, because it could quote a private key.
@@ -88,12 +86,14 @@ impl KafkaProbe {
         };
         match timeout(limits::HELLO_TIME_MAX, looking).await.unwrap_or(Err(ClientError::Timeout)) {
             Ok(view) if view.broker >= 0 => Ok(view),
-            Ok(_) => Err(CUT_OFF.to_owned()),
+            Ok(_) => {
+                Err(sentence!("the broker is cut off from its cluster: see '{}'", command!("cluster status")))
+            }
             Err(error) => Err(self.explain(&error)),
         }
     }
 
-    fn explain(&self, error: &ClientError) -> String {
+    fn explain(&self, error: &ClientError) -> Sentence {
         let advice = match error {
             ClientError::Tls(problem, _) => {
                 let advice = match problem {
@@ -101,11 +101,13 @@ impl KafkaProbe {
                     TlsProblem::Authority => {
                         "the profile is of another cluster, or lacks the certificate's authority, which --ca-file adds"
                     }
-                    TlsProblem::Certificate => CHECK_CLOCKS,
+                    TlsProblem::Certificate => {
+                        return sentence!("{error}; check the clocks, and '{}'", command!("cluster status"));
+                    }
                     TlsProblem::Rejected => "the listener may need a client certificate",
                     TlsProblem::NoTls => "the listener may have no TLS",
                 };
-                return format!("{error}; {advice}");
+                return sentence!("{error}; {advice}");
             }
             ClientError::Closed(Stage::Greeting) => match (&self.authority, &self.identity) {
                 (None, _) => "the listener may need TLS",
@@ -116,8 +118,8 @@ impl KafkaProbe {
             ClientError::Closed(Stage::Anonymous) => "the listener needs a user and a password",
             ClientError::NotKafka => "is this the right port, and does the listener need TLS?",
             ClientError::Timeout => "check the address and the firewall",
-            _ => return error.to_string(),
+            _ => return Sentence::new(error),
         };
-        format!("{error}: {advice}")
+        sentence!("{error}: {advice}")
     }
 }

@@ -1141,7 +1141,7 @@ pub struct FeatureLevel {
     /// The level that a broker needs to read the metadata.
     #[prost(uint32, tag = "2")]
     pub required: u32,
-    /// The oldest release with the required level; absent if no earlier release has it.
+    /// The previous release, unless the required level is above its level.
     #[prost(string, optional, tag = "3")]
     pub oldest_rollback: ::core::option::Option<::prost::alloc::string::String>,
 }
@@ -2547,7 +2547,7 @@ pub struct AuthorityResponse {
 pub struct FindTransactionCoordinatorRequest {
     #[prost(string, tag = "1")]
     pub transactional_id: ::prost::alloc::string::String,
-    /// Set by producers: enables transactions in the cluster if they are not yet.
+    /// Set by producers: creates the coordinators' topic if it is missing.
     #[prost(bool, tag = "2")]
     pub may_enable: bool,
 }

@@ -21,11 +21,10 @@ pub enum PemError {
     CertificateForKey,
     #[error("is protected by a passphrase; remove the passphrase with: openssl pkey -in FILE")]
     Encrypted,
-    #[error(
-        "has a -----BEGIN or -----END that does not start a line: put each on a line of its own, \
-         without a byte-order mark before it"
-    )]
+    #[error("has a -----BEGIN or -----END that does not start a line: put each on a line of its own")]
     MisplacedBoundary,
+    #[error("is partly in UTF-16, or has other zero bytes: save all of it as UTF-8")]
+    ZeroByte,
     #[error("is damaged: its -----END line is missing")]
     NoEnd,
     #[error("is damaged: the text after its -----BEGIN line is not base64")]
@@ -67,13 +66,16 @@ pub fn encode(label: &str, der: &[u8]) -> String {
 }
 
 fn parse<T: PemObject>(text: &str) -> Result<Vec<T>, PemError> {
-    // PEM is often indented where it is pasted into TOML.
-    let text = Vec::from_iter(text.lines().map(str::trim)).join("\n");
+    // PEM is often indented where it is pasted into TOML, and each of several joined files can start with a byte-order mark.
+    let text = Vec::from_iter(text.lines().map(|line| line.trim_start_matches('\u{feff}').trim())).join("\n");
 
     // The parser would skip such a section as a comment, and so drop an authority or an issuer without an error.
     let mut boundaries = text.match_indices("-----BEGIN ").chain(text.match_indices("-----END "));
     if boundaries.any(|(at, _)| at > 0 && !text[..at].ends_with(['\r', '\n'])) {
         return Err(PemError::MisplacedBoundary);
+    }
+    if text.contains('\0') && text.contains("-----BEGIN ") {
+        return Err(PemError::ZeroByte);
     }
     T::pem_slice_iter(text.as_bytes()).collect::<Result<_, _>>().map_err(|error| match error {
         Error::MissingSectionEnd { .. } => PemError::NoEnd,
@@ -91,17 +93,17 @@ mod tests {
     #[test]
     fn no_certificate_is_skipped_without_an_error() {
         let one = encode("CERTIFICATE", &[7; 50]);
-        let two = format!("# first\n{one}{}{}", encode("PRIVATE KEY", &[1]), one.replace('\n', "\r\n  "));
+        let two =
+            format!("# first\n{one}{}\u{feff}{}", encode("PRIVATE KEY", &[1]), one.replace('\n', "\r\n  "));
         assert_eq!(parse_certificates(&two), Ok(vec![vec![7; 50].into(); 2]));
-        for second in [
-            format!("\n\u{feff}{one}"),
-            format!("\n{}", one.replace('\n', " ")),
-            format!("\n{}", one.replace('\n', "\\n")),
-            one.clone(),
-        ] {
+        for second in
+            [format!("\n{}", one.replace('\n', " ")), format!("\n{}", one.replace('\n', "\\n")), one.clone()]
+        {
             let joined = one.trim_end().to_owned() + &second;
             assert_eq!(parse_certificates(&joined), Err(PemError::MisplacedBoundary), "{second:?}");
         }
+        let in_utf16 = String::from_iter(one.chars().flat_map(|c| [c, '\0']));
+        assert_eq!(parse_certificates(&(one + &in_utf16)), Err(PemError::ZeroByte));
     }
 
     #[test]

@@ -38,10 +38,8 @@ pub const PRODUCE_VERSION_NUMBERED: u8 = 2;
 pub const PRODUCE_VERSION_CONDITIONAL: u8 = 3;
 /// Version of a produce stream that carries transactions: a [`TransactionHeader`] follows the header of version 2.
 pub const PRODUCE_VERSION_TRANSACTIONAL: u8 = 4;
-/// Version of a consume stream without an isolation level that resumes with [`Start::After`]. Every other start uses version 1.
-pub const CONSUME_VERSION_AFTER: u8 = 2;
-/// Version of a consume stream that names an isolation level, and on which the broker sends [`Answer::Aborted`].
-pub const CONSUME_VERSION_ISOLATED: u8 = 3;
+/// The only version of a consume stream.
+pub const CONSUME_VERSION: u8 = 3;
 /// Encodes "no leader epoch". Real epochs fit Kafka's signed field.
 const NO_EPOCH: u32 = u32::MAX;
 /// Encodes "no offset". Real offsets fit Kafka's signed field.
@@ -93,7 +91,7 @@ pub enum StreamError {
 impl StreamKind {
     /// The first bytes of a stream of this kind.
     pub fn prefix(self) -> [u8; PREFIX_LEN] {
-        [self as u8, VERSION]
+        [self as u8, if self == StreamKind::Consume { CONSUME_VERSION } else { VERSION }]
     }
 
     /// Reads a stream's first bytes.
@@ -104,7 +102,7 @@ impl StreamKind {
         StreamKind::with_version(prefix).map(|(kind, _)| kind)
     }
 
-    /// Reads a stream's first bytes, with the version, which determines the length of a produce or consume stream's header.
+    /// Reads a stream's first bytes, with the version, which determines the length of a produce stream's header.
     ///
     /// # Errors
     /// If kind or version is unknown.
@@ -123,10 +121,9 @@ impl StreamKind {
                     PRODUCE_VERSION_NUMBERED | PRODUCE_VERSION_CONDITIONAL | PRODUCE_VERSION_TRANSACTIONAL
                 )
             }
-            StreamKind::Consume => matches!(prefix[1], CONSUME_VERSION_AFTER | CONSUME_VERSION_ISOLATED),
-            StreamKind::Rpc | StreamKind::Replicate => false,
+            StreamKind::Consume | StreamKind::Rpc | StreamKind::Replicate => false,
         };
-        if prefix[1] != VERSION && !is_later {
+        if prefix != kind.prefix() && !is_later {
             return Err(StreamError::Version(prefix[1]));
         }
         Ok((kind, prefix[1]))
@@ -378,27 +375,13 @@ pub struct ConsumeHeader {
     pub start: Start,
     /// The initial flow-control credit (bytes of frames). The broker exceeds it by at most one frame.
     pub credit: u64,
-    /// `None` in versions 1 and 2, which brokers refuse.
-    pub isolation: Option<IsolationLevel>,
+    /// Whether the stream ends at the last stable offset, and announces aborted transactions.
+    pub isolation: IsolationLevel,
 }
 
 impl ConsumeHeader {
-    /// Encoded length of version 1 (bytes).
-    pub const LEN: usize = 37;
-    /// Encoded length of version 2, which starts with [`Start::After`] (bytes).
-    pub const AFTER_LEN: usize = 41;
-    /// Encoded length of version 3, which has an isolation level (bytes).
-    pub const ISOLATED_LEN: usize = 42;
-
-    /// The first bytes of a stream with this header.
-    pub fn prefix(&self) -> [u8; PREFIX_LEN] {
-        let version = match self.start {
-            _ if self.isolation.is_some() => CONSUME_VERSION_ISOLATED,
-            Start::After { .. } => CONSUME_VERSION_AFTER,
-            _ => VERSION,
-        };
-        [StreamKind::Consume as u8, version]
-    }
+    /// Encoded length (bytes).
+    pub const LEN: usize = 42;
 
     /// Appends the encoding.
     pub fn encode(&self, out: &mut Vec<u8>) {
@@ -406,26 +389,26 @@ impl ConsumeHeader {
         let (tag, value) = match self.start {
             Start::Beginning => (0, 0),
             Start::End => (1, 0),
-            Start::After { offset, .. } if self.isolation.is_some() => (4, offset.0),
-            Start::Offset(offset) | Start::After { offset, .. } => (2, offset.0),
+            Start::Offset(offset) => (2, offset.0),
             Start::Timestamp(timestamp) => (3, timestamp.0 as u64),
+            Start::After { offset, .. } => (4, offset.0),
         };
         out.push(tag);
         out.extend_from_slice(&value.to_le_bytes());
         out.extend_from_slice(&self.credit.to_le_bytes());
         if let Start::After { last_epoch, .. } = self.start {
             out.extend_from_slice(&encode_optional_epoch(last_epoch).to_le_bytes());
-        } else if self.isolation.is_some() {
+        } else {
             out.extend_from_slice(&NO_EPOCH.to_le_bytes());
         }
-        out.extend(self.isolation.map(|isolation| u8::from(isolation == IsolationLevel::ReadCommitted)));
+        out.push(u8::from(self.isolation == IsolationLevel::ReadCommitted));
     }
 
-    /// Decodes one message of version 3.
+    /// Decodes one message.
     ///
     /// # Errors
     /// If a field is invalid.
-    pub fn decode_isolated(bytes: &[u8; Self::ISOLATED_LEN]) -> Result<ConsumeHeader, StreamError> {
+    pub fn decode(bytes: &[u8; Self::LEN]) -> Result<ConsumeHeader, StreamError> {
         let mut fields = FieldReader(bytes);
         let (partition, tag, value, credit) =
             (fields.read_partition()?, fields.u8()?, fields.u64()?, fields.u64()?);
@@ -439,30 +422,7 @@ impl ConsumeHeader {
             1 => IsolationLevel::ReadCommitted,
             _ => return Err(StreamError::Field("isolation level")),
         };
-        Ok(ConsumeHeader { partition, start, credit, isolation: Some(isolation) })
-    }
-
-    /// Decodes one message of version 2.
-    ///
-    /// # Errors
-    /// If a field is invalid.
-    pub fn decode_after(bytes: &[u8; Self::AFTER_LEN]) -> Result<ConsumeHeader, StreamError> {
-        let (header, last_epoch) = bytes.split_first_chunk().ok_or(StreamError::Short)?;
-        let header = ConsumeHeader::decode(header)?;
-        let Start::Offset(offset) = header.start else { return Err(StreamError::Field("start")) };
-        let last_epoch = FieldReader(last_epoch).read_epoch()?;
-        Ok(ConsumeHeader { start: Start::After { offset, last_epoch }, ..header })
-    }
-
-    /// Decodes one message of version 1.
-    ///
-    /// # Errors
-    /// If a field is invalid.
-    pub fn decode(bytes: &[u8; Self::LEN]) -> Result<ConsumeHeader, StreamError> {
-        let mut fields = FieldReader(bytes);
-        let partition = fields.read_partition()?;
-        let start = decode_start(fields.u8()?, fields.u64()?)?;
-        Ok(ConsumeHeader { partition, start, credit: fields.u64()?, isolation: None })
+        Ok(ConsumeHeader { partition, start, credit, isolation })
     }
 }
 
@@ -587,7 +547,7 @@ pub enum Answer {
     Conflict(Conflict),
     /// Tag 7: reports a quota, on produce streams with acknowledgements and without a condition.
     Throttled(Throttled),
-    /// Tag 8: the next announcement of frames has batches of this transaction. Only on consume streams of version 3.
+    /// Tag 8: the next announcement of frames has batches of this transaction. Only on consume streams.
     Aborted(AbortedTransaction),
     /// Tag 9: the commands that the following failure advises. Only clients that announce it in their hello receive this message.
     Advice(Advice),

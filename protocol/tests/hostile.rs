@@ -118,8 +118,6 @@ fn fuzz_streams(input: &[u8]) {
     let _ = input.first_chunk().map(ProduceHeader::decode_numbered);
     let _ = input.first_chunk().map(ConditionHeader::decode);
     let _ = input.first_chunk().map(ConsumeHeader::decode);
-    let _ = input.first_chunk().map(ConsumeHeader::decode_after);
-    let _ = input.first_chunk().map(ConsumeHeader::decode_isolated);
 }
 
 fn fuzz_replication(input: &[u8]) {

@@ -10,6 +10,7 @@ use clap::Args;
 use quire_admin::cluster;
 use quire_base::whole_file;
 use quire_broker::config::{FirstStart, HostPort, listen_address};
+use quire_broker::mirror_source::Source;
 use quire_broker::{Broker, ClientAddresses, Config, InvalidToken, JoinToken, StartProgress};
 use quire_client::Profile;
 use quire_command::advice;
@@ -191,6 +192,11 @@ pub async fn run(args: &BrokerArgs) -> Result<Exit, Failure> {
         let mut warnings = quire_broker::check_tls_files(&config)
             .await
             .map_err(|error| Failure::usage(error.to_string()))?;
+        for (name, settings) in &config.mirror_sources {
+            if let Err(error) = Source::new(name.as_str(), settings.clone()).check_files().await {
+                warnings.push(format!("the broker would start, but could not mirror: {error}"));
+            }
+        }
         warnings.extend(quire_broker::check_issuer(config).await.map_err(Failure::usage)?);
         let traces = quire_broker::traces::variables_error();
         warnings.extend(traces.map(|why| format!("the broker would start, but export no traces: {why}")));

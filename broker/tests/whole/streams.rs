@@ -132,8 +132,8 @@ async fn garbage_ends_its_stream_and_never_the_connection() -> Result<()> {
             [&StreamKind::Produce.prefix()[..], &[0xff; ProduceHeader::LEN]].concat(),
             ErrorCode::InvalidRequest,
         ),
-        ([&[StreamKind::Consume as u8, 3][..], &[0xff; 42]].concat(), ErrorCode::InvalidRequest),
-        (StreamKind::Consume.prefix().to_vec(), ErrorCode::UnsupportedVersion),
+        ([&StreamKind::Consume.prefix()[..], &[0xff; 42]].concat(), ErrorCode::InvalidRequest),
+        (vec![StreamKind::Consume as u8, 1], ErrorCode::UnsupportedVersion),
     ] {
         let (_, answer) = client.open(&bytes).await?;
         assert_eq!(expect_failure(answer)?.code, expected, "{bytes:?}");

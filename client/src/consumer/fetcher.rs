@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use quire_protocol::frame::FrameSeed;
-use quire_protocol::stream::{Answer, ConsumeHeader, Diverging, Failure, Opened, Start};
+use quire_protocol::stream::{Answer, ConsumeHeader, Diverging, Failure, Opened, Start, StreamKind};
 use quire_protocol::transaction::IsolationLevel;
 use quire_protocol::{BrokerId, ErrorCode, Offset, PartitionIndex};
 use quire_transport::SendStream;
@@ -418,9 +418,9 @@ impl Fetcher {
             partition: self.topic.partition(self.partition),
             start,
             credit: progress.credit.initial_credit(),
-            isolation: Some(self.isolation),
+            isolation: self.isolation,
         };
-        let mut bytes = header.prefix().to_vec();
+        let mut bytes = StreamKind::Consume.prefix().to_vec();
         header.encode(&mut bytes);
         let opened = answers::open(&connection, &bytes).await?;
         Ok(opened.map(|(send, answers, opened)| {

@@ -158,9 +158,9 @@ impl MockBroker {
     }
 
     async fn consume(&self, receive: &mut quinn::RecvStream) -> Answer {
-        let mut header = [0; ConsumeHeader::ISOLATED_LEN];
+        let mut header = [0; ConsumeHeader::LEN];
         receive.read_exact(&mut header).await.expect("a header");
-        let header = ConsumeHeader::decode_isolated(&header).expect("a header");
+        let header = ConsumeHeader::decode(&header).expect("a header");
         Answer::Opened(Opened {
             leader_epoch: LeaderEpoch(0),
             window: 0,

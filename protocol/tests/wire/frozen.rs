@@ -17,9 +17,8 @@ use quire_protocol::frame::{self, Chain, Digest, FrameHeader, FrameSeed, Placeme
 use quire_protocol::replicate::{Follow, FollowerMessage, LeaderMessage, Progress};
 use quire_protocol::rpc::{control, decode_request, metadata};
 use quire_protocol::stream::{
-    Ack, Acks, Answer, CONSUME_VERSION_AFTER, ConditionHeader, ConsumeHeader, Diverging, Failure, Frames,
-    Opened, PRODUCE_VERSION_CONDITIONAL, PRODUCE_VERSION_NUMBERED, ProduceHeader, Start, StreamKind,
-    Throttled,
+    Ack, Acks, Answer, ConditionHeader, ConsumeHeader, Diverging, Failure, Frames, Opened,
+    PRODUCE_VERSION_CONDITIONAL, PRODUCE_VERSION_NUMBERED, ProduceHeader, Start, StreamKind, Throttled,
 };
 use quire_protocol::transaction::{AbortedTransaction, IsolationLevel};
 use quire_protocol::{
@@ -248,49 +247,18 @@ fn stream_headers_are_frozen() {
             Ok(attempt)
         );
     }
-
-    let starts = [
-        ("stream-consume-beginning", Start::Beginning),
-        ("stream-consume-end", Start::End),
-        ("stream-consume-offset", Start::Offset(Offset(18_422))),
-        ("stream-consume-timestamp", Start::Timestamp(Timestamp(-2))),
-    ];
-    for (name, start) in starts {
-        let consume = ConsumeHeader { partition: PARTITION, start, credit: 1024 * 1024, isolation: None };
-        let mut encoded = StreamKind::Consume.prefix().to_vec();
-        consume.encode(&mut encoded);
-        let bytes = golden_bytes(name, &encoded);
-        assert_eq!(to_hex(&encoded), to_hex(&bytes), "{name}");
-        let (prefix, header) = bytes.split_first_chunk().expect("a prefix");
-        assert_eq!(StreamKind::from_prefix(*prefix), Ok(StreamKind::Consume));
-        assert_eq!(ConsumeHeader::decode(header.try_into().expect("its LEN")), Ok(consume), "{name}");
-    }
-
-    let names = [("stream-consume-after", Some(LeaderEpoch(6))), ("stream-consume-after-unknown", None)];
-    for (name, last_epoch) in names {
-        let start = Start::After { offset: Offset(18_422), last_epoch };
-        let consume = ConsumeHeader { partition: PARTITION, start, credit: 1024 * 1024, isolation: None };
-        let mut encoded = consume.prefix().to_vec();
-        consume.encode(&mut encoded);
-        let bytes = golden_bytes(name, &encoded);
-        assert_eq!(to_hex(&encoded), to_hex(&bytes), "{name}");
-        let (prefix, header) = bytes.split_first_chunk().expect("a prefix");
-        assert_eq!(StreamKind::with_version(*prefix), Ok((StreamKind::Consume, CONSUME_VERSION_AFTER)));
-        let header = header.try_into().expect("its AFTER_LEN");
-        assert_eq!(ConsumeHeader::decode_after(header), Ok(consume), "{name}");
-    }
 }
 
 #[test]
-fn consume_header_with_an_isolation_level_is_frozen() {
+fn consume_header_is_frozen() {
     let start = Start::After { offset: Offset(18_422), last_epoch: Some(LeaderEpoch(6)) };
-    let isolation = Some(IsolationLevel::ReadCommitted);
+    let isolation = IsolationLevel::ReadCommitted;
     let consume = ConsumeHeader { partition: PARTITION, start, credit: 1024 * 1024, isolation };
-    let mut encoded = consume.prefix().to_vec();
+    let mut encoded = StreamKind::Consume.prefix().to_vec();
     consume.encode(&mut encoded);
     let bytes = golden_bytes("stream-consume-committed", &encoded);
     assert_eq!(to_hex(&encoded), to_hex(&bytes));
-    assert_eq!(ConsumeHeader::decode_isolated(bytes[2..].try_into().expect("its ISOLATED_LEN")), Ok(consume));
+    assert_eq!(ConsumeHeader::decode(bytes[2..].try_into().expect("its LEN")), Ok(consume));
 }
 
 #[test]

@@ -136,26 +136,14 @@ proptest! {
         let fixed = bytes.as_slice().try_into().expect("encodes to its NUMBERED_LEN");
         prop_assert_eq!(ProduceHeader::decode_numbered(fixed), Ok(numbered));
 
-        bytes.clear();
-        let consume = ConsumeHeader { partition, start, credit, isolation: None };
-        consume.encode(&mut bytes);
-        let fixed = bytes.as_slice().try_into().expect("encodes to its LEN");
-        prop_assert_eq!(ConsumeHeader::decode(fixed), Ok(consume));
-
-        bytes.clear();
-        let last_epoch = (credit % 3 > 0).then_some(epoch);
-        let after = ConsumeHeader { start: Start::After { offset: Offset(credit >> 1), last_epoch }, ..consume };
-        after.encode(&mut bytes);
-        let fixed = bytes.as_slice().try_into().expect("encodes to its AFTER_LEN");
-        prop_assert_eq!(ConsumeHeader::decode_after(fixed), Ok(after));
-
-        for isolation in [IsolationLevel::ReadUncommitted, IsolationLevel::ReadCommitted].map(Some) {
-            for header in [ConsumeHeader { isolation, ..consume }, ConsumeHeader { isolation, ..after }] {
-                let mut bytes = Vec::new();
+        let after = Start::After { offset: Offset(credit >> 1), last_epoch: (credit % 3 > 0).then_some(epoch) };
+        for isolation in [IsolationLevel::ReadUncommitted, IsolationLevel::ReadCommitted] {
+            for start in [start, after] {
+                let header = ConsumeHeader { partition, start, credit, isolation };
+                bytes.clear();
                 header.encode(&mut bytes);
-                prop_assert_eq!(StreamKind::with_version(header.prefix()), Ok((StreamKind::Consume, 3)));
-                let fixed = bytes.as_slice().try_into().expect("its ISOLATED_LEN");
-                prop_assert_eq!(ConsumeHeader::decode_isolated(fixed), Ok(header));
+                let fixed = bytes.as_slice().try_into().expect("encodes to its LEN");
+                prop_assert_eq!(ConsumeHeader::decode(fixed), Ok(header));
             }
         }
     }
@@ -195,8 +183,6 @@ proptest! {
         let _ = bytes.first_chunk().map(ProduceHeader::decode);
         let _ = bytes.first_chunk().map(ProduceHeader::decode_numbered);
         let _ = bytes.first_chunk().map(ConsumeHeader::decode);
-        let _ = bytes.first_chunk().map(ConsumeHeader::decode_after);
-        let _ = bytes.first_chunk().map(ConsumeHeader::decode_isolated);
         let _ = bytes.first_chunk().map(|prefix| StreamKind::from_prefix(*prefix));
     }
 

@@ -35,7 +35,7 @@ pub fn find_killing_seed(mutant: Mutant, seeds_max: u64) -> Option<KilledMutant>
 /// Like [`find_killing_seed`], but begins at the seed `first`.
 pub fn find_killing_seed_from(mutant: Mutant, first: u64, seeds_max: u64) -> Option<KilledMutant> {
     set_mutant(Some(mutant));
-    let seeds = (first..).filter(|seed| can_matter(mutant, &Options::from_seed(*seed)));
+    let seeds = (first..).filter(|seed| can_matter(mutant, &Options::from_seed(*seed).with_refetches(*seed)));
     let killed = (1..=seeds_max).zip(seeds).find_map(|(seeds, seed)| {
         try_options(options_for(mutant, seed)).err().map(|how| KilledMutant { seeds, seed, how })
     });
@@ -43,9 +43,9 @@ pub fn find_killing_seed_from(mutant: Mutant, first: u64, seeds_max: u64) -> Opt
     killed
 }
 
-/// Returns the options of a seed. Transactions only slow down the search for other rules.
+/// Returns the options of a seed. Transactions only slow down the search for other rules, and repairs hide some faults.
 pub fn options_for(mutant: Mutant, seed: u64) -> Options {
-    let options = Options::from_seed(seed);
+    let options = Options::from_seed(seed).with_refetches(seed);
     if is_about_transactions(mutant) || seed >= FIRST_ARCHIVE_SEED {
         options
     } else {
@@ -82,11 +82,13 @@ fn can_matter(mutant: Mutant, options: &Options) -> bool {
             options.has_transactions()
         }
         Mutant::ConvertWithOwners => options.mixes_protocols(),
-        Mutant::RepairFromAnyReplica => options.has_holes(),
-        Mutant::NoStateAcrossHole => options.has_holes() && options.has_transactions(),
-        Mutant::SubstituteBeyondRemovals | Mutant::TombstonesAwaitCompaction | Mutant::RemovalsInherited => {
-            options.has_first_copies()
+        Mutant::RepairFromAnyReplica => options.repairs_holes(),
+        Mutant::NoStateAcrossHole => options.repairs_holes() && options.has_transactions(),
+        Mutant::SubstituteBeyondRemovals | Mutant::TombstonesAwaitCompaction => {
+            options.has_first_copies() && options.repairs_holes()
         }
+        // With repairs, tombstones wait for the in-sync replicas, so that far fewer runs need this rule.
+        Mutant::RemovalsInherited => options.has_first_copies() && !options.repairs_holes(),
         Mutant::ResetForNewChain => options.has_short_retention(),
         Mutant::ConditionOnWholeLog
         | Mutant::ConflictWhenCommitted

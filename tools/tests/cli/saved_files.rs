@@ -30,6 +30,16 @@ fn a_broker_reads_its_configuration_certificates_and_keys() {
 }
 
 #[test]
+fn a_check_reads_the_files_of_a_mirrors_source() {
+    let home = Home::new();
+    let password = home.file("password", "one\ntwo\n");
+    let source =
+        format!("[mirror.sources.eu]\nbootstrap = ['127.0.0.1:1']\nuser = 'u'\npassword_file = {password:?}");
+    let (_, stderr) = home.output(&["broker", "--check", "-c", path(&home.file("quire.toml", source))], 0);
+    assert!(stderr.contains("could not mirror") && stderr.contains("several lines"), "{stderr}");
+}
+
+#[test]
 fn the_console_reads_its_certificates() {
     let (home, (root, identity)) = (Home::new(), company_ca_chain());
     let broker = quire_test_support::reserve_address().expect("a port");

@@ -13,9 +13,9 @@ use std::time::Duration;
 
 use quinn::{ConnectionError, TransportErrorCode};
 use quire_protocol::stream::{
-    ALPN_PASSWORD, CONSUME_VERSION_ISOLATED, ConditionHeader, ConsumeHeader, PREFIX_LEN,
-    PRODUCE_VERSION_CONDITIONAL, PRODUCE_VERSION_NUMBERED, PRODUCE_VERSION_TRANSACTIONAL, ProduceHeader,
-    StreamError, StreamKind, TransactionHeader,
+    ALPN_PASSWORD, ConditionHeader, ConsumeHeader, PREFIX_LEN, PRODUCE_VERSION_CONDITIONAL,
+    PRODUCE_VERSION_NUMBERED, PRODUCE_VERSION_TRANSACTIONAL, ProduceHeader, StreamError, StreamKind,
+    TransactionHeader,
 };
 use quire_protocol::{ErrorCode, limits};
 use quire_shard::error::{RequestError, Result};
@@ -266,7 +266,7 @@ async fn dispatch_stream(session: &Arc<Session>, send: &mut SendStream, recv: &m
             ErrorCode::NotAuthorized,
             "only brokers replicate, over their own connections",
         )),
-        StreamKind::Consume | StreamKind::Rpc => match read_consume_header(recv, version).await? {
+        StreamKind::Consume | StreamKind::Rpc => match read_consume_header(recv).await? {
             Some(header) => Box::pin(consume::serve(session, header, send, recv)).await,
             None => Ok(()),
         },
@@ -320,10 +320,7 @@ async fn read_transactional_id(recv: &mut RecvStream) -> Result<Option<StreamMod
 }
 
 /// Reads the header of a consume stream; `None` if the stream or its connection is gone.
-async fn read_consume_header(recv: &mut RecvStream, version: u8) -> Result<Option<ConsumeHeader>> {
-    if version != CONSUME_VERSION_ISOLATED {
-        return Err(message::malformed_error(&StreamError::Version(version)));
-    }
-    let decoded = message::read_header(recv).await?.map(|header| ConsumeHeader::decode_isolated(&header));
+async fn read_consume_header(recv: &mut RecvStream) -> Result<Option<ConsumeHeader>> {
+    let decoded = message::read_header(recv).await?.map(|header| ConsumeHeader::decode(&header));
     decoded.transpose().map_err(|error| message::malformed_error(&error))
 }

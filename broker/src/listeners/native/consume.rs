@@ -34,8 +34,8 @@ pub(super) async fn serve(
     recv: &mut RecvStream,
 ) -> Result<(), RequestError> {
     let caller = &session.caller;
-    let isolation = header.isolation.expect("only version 3 is accepted, which has an isolation level");
-    let served = match fetch::open(caller, header.partition, header.start, isolation).await? {
+
+    let served = match fetch::open(caller, header.partition, header.start, header.isolation).await? {
         Ok(reader) => {
             let mut credit = Credit::default();
             credit.grant(header.credit)?;

@@ -37,6 +37,11 @@ impl Source {
         Ok(Connection { broker, client, session: FetchSession::default() })
     }
 
+    /// Reads the source's certificates and password, without connecting.
+    pub async fn check_files(&self) -> Result<(), SourceError> {
+        self.read_secrets().await.map(drop)
+    }
+
     async fn read_secrets(&self) -> Result<(Option<Arc<ClientConfig>>, Option<Login>), SourceError> {
         let settings = Arc::clone(&self.settings);
         let reading = spawn_blocking(move || {

@@ -13,7 +13,7 @@ use quire_broker::config::{BucketUrl, Config};
 use quire_protocol::batch::{BatchHeader, Records};
 use quire_protocol::rpc::control::position::At;
 use quire_protocol::rpc::control::{ListOffsetsRequest, PartitionPosition, Position, request, response};
-use quire_protocol::stream::{Answer, ConsumeHeader, Start};
+use quire_protocol::stream::{Answer, ConsumeHeader, Start, StreamKind};
 use quire_protocol::transaction::IsolationLevel;
 use quire_protocol::{ErrorCode, LeaderEpoch, Offset, PartitionIndex, TopicId, TopicPartition};
 use quire_test_support::{copy_all, eventually, http_get, wait_until};
@@ -162,10 +162,10 @@ impl Setup {
         }
 
         // A committed read differs in form: the archive empties aborted batches, and a local read announces them.
-        let isolation = Some(IsolationLevel::ReadUncommitted);
+        let isolation = IsolationLevel::ReadUncommitted;
         let header =
             ConsumeHeader { partition: self.partition, start: Start::Beginning, credit: 1 << 20, isolation };
-        let mut request = header.prefix().to_vec();
+        let mut request = StreamKind::Consume.prefix().to_vec();
         header.encode(&mut request);
         let (mut stream, _) = self.native.open(&request).await?;
         loop {

@@ -162,9 +162,8 @@ impl RawClient {
         start: Start,
         credit: u64,
     ) -> Result<(Stream, Answer)> {
-        let header =
-            ConsumeHeader { partition, start, credit, isolation: Some(IsolationLevel::ReadCommitted) };
-        let mut bytes = header.prefix().to_vec();
+        let header = ConsumeHeader { partition, start, credit, isolation: IsolationLevel::ReadCommitted };
+        let mut bytes = StreamKind::Consume.prefix().to_vec();
         header.encode(&mut bytes);
         self.open(&bytes).await
     }

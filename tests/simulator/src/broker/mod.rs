@@ -74,7 +74,7 @@ pub struct Broker {
     /// The earliest time of the next start.
     pub down_until: Time,
     pub scrub_interval: Duration,
-
+    pub repairs_holes: bool,
     /// Whether small batches may wait for a commit.
     pub lingers: bool,
     /// How many logs may stay open while they are idle.
@@ -216,7 +216,7 @@ pub struct RunningBroker {
     logs_reported: BTreeSet<(TopicId, usize)>,
     /// The unused ids of the current block.
     producer_ids: Vec<ProducerId>,
-
+    repairs_holes: bool,
     pub wants_drain: bool,
     pub wall: WallClock,
     closing: Option<oneshot::Receiver<Closed>>,
@@ -259,7 +259,7 @@ impl Broker {
             directory: seed,
             down_until: Time::ZERO,
             scrub_interval: SCRUB_SETTINGS.interval,
-
+            repairs_holes: true,
             lingers: false,
             open_logs_max: 0,
             journal: None,
@@ -367,7 +367,7 @@ impl Broker {
             removed: BTreeSet::new(),
             logs_reported: BTreeSet::new(),
             producer_ids: Vec::new(),
-
+            repairs_holes: self.repairs_holes,
             wants_drain: false,
             wall: WallClock::new(ClockStatus::Pending),
             closing: None,

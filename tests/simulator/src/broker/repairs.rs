@@ -11,14 +11,15 @@ use quire_shard::{Assignment, Event, RepairFrames, Store};
 use super::{Effect, RunningBroker, TOPICS_DIR};
 
 impl RunningBroker {
-    /// Returns a replica's assignment.
+    /// Returns a replica's assignment. Without repairs, a damaged replica refetches its log, as after a repair that failed.
     pub(super) fn assignment(&self, image: &Image, topic: TopicId, partition: &Partition) -> Assignment {
         let assignment = Assignment::of(image, partition, self.id, self.registration);
-        assignment.in_topic(
+        let assignment = assignment.in_topic(
             image,
             image.replicated_topic(topic).expect("it has this partition"),
             partition.index,
-        )
+        );
+        Assignment { repairs_holes: assignment.repairs_holes && self.repairs_holes, ..assignment }
     }
 
     /// Serves another replica's request for frames; `None` if that fails.

@@ -630,7 +630,7 @@ impl World {
             ),
             None => running.apply_entries(&self.quorum.committed_from(0)[..known]),
         };
-
+        broker.repairs_holes = self.options.repairs_holes;
         // Regression seeds lack these bits, and so keep their runs.
         broker.lingers = self.options.seed > u32::MAX.into() && self.options.seed & 0x1_0000 != 0;
         if self.options.seed > u32::MAX.into() {

@@ -133,11 +133,11 @@ impl World {
                 let lag = self.draw_lagging_brokers();
                 self.alter_profiles_and_wait("max.compaction.lag.ms", lag)?;
                 self.write_profiles_for_compaction(partition)?;
-                if self.first_copies.rng.chance(500) {
+                if self.options.repairs_holes() && self.first_copies.rng.chance(500) {
                     self.compact_without_lagging_replica(partition, lag)?;
                 }
             }
-            if self.first_copies.rng.chance(600) {
+            if self.options.repairs_holes() && self.first_copies.rng.chance(600) {
                 self.test_compacted_repair(partition)?;
             }
             let (target, new) = self.start_move(partition)?;
@@ -186,7 +186,7 @@ impl World {
 
     fn write_profiles_for_compaction(&mut self, partition: TopicPartition) -> Result<(), Violation> {
         let end = self.schedule.now() + COMPACTION_TIME;
-        let could_repair = !self.has_missed_removals(partition);
+        let could_repair = self.options.repairs_holes() && !self.has_missed_removals(partition);
         // Sometimes plain records replace those of the transactions, and no later marker is removed.
         let per_mille = self.first_copies.transactional_per_mille;
         if self.first_copies.rng.chance(300) {

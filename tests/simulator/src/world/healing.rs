@@ -24,7 +24,7 @@ impl World {
         let is_offline = known.is_some_and(|known| {
             known.leader.is_none() && known.in_sync.is_empty() && known.eligible.is_empty()
         });
-        is_offline || self.has_lost_frames(id)
+        is_offline || (self.options.repairs_holes && self.has_lost_frames(id))
     }
 
     pub(super) fn partitions(&self) -> Vec<TopicPartition> {

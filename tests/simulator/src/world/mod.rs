@@ -117,8 +117,8 @@ pub struct Options {
     fault_every: Duration,
     /// The broker whose logs get bit flips.
     damaged: Option<BrokerId>,
-    /// Whether all replicas may be damaged at once.
-    has_holes: bool,
+    /// Whether replicas fill their holes from each other.
+    repairs_holes: bool,
     /// How many members each group has.
     groups: Vec<u32>,
     /// Whether the processes of those members are classic or native by turns.
@@ -166,7 +166,7 @@ impl Options {
             topics,
             fault_every,
             damaged,
-            has_holes: seed >= FIRST_COPIES_SEED,
+            repairs_holes: true,
             mixes_protocols: members::draw_mixed_protocols(seed, &groups),
             groups,
             extra_faults,
@@ -207,9 +207,15 @@ impl Options {
         Options { transactions: None, ..self }
     }
 
-    /// Whether all replicas may be damaged at once, so that they must fill their holes from each other.
-    pub fn has_holes(&self) -> bool {
-        self.has_holes
+    /// Returns the same options, but for some seeds with replicas that refetch a damaged log instead of repairing it.
+    #[must_use]
+    pub fn with_refetches(self, seed: u64) -> Options {
+        Options { repairs_holes: repairs::draw_repairs(seed), ..self }
+    }
+
+    /// Whether replicas fill their holes from each other.
+    pub fn repairs_holes(&self) -> bool {
+        self.repairs_holes
     }
 
     /// Whether classic and native members share groups.
@@ -546,7 +552,7 @@ impl World {
         };
         World {
             disks: DiskFaults::new(seed, &options.extra_faults),
-            repairs: repairs::Repairs::new(seed, options.has_holes && options.archive.is_none()),
+            repairs: repairs::Repairs::new(seed, options.repairs_holes && options.archive.is_none()),
             clocks: WallClocks::new(&options),
             writers: Writers::new(seed, options.writers),
             transactions: Transactions::new(seed, options.transactions.as_ref()),

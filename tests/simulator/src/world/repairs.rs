@@ -19,7 +19,7 @@ use super::super::invariants::Violation;
 use super::super::rng::Rng;
 use super::damage::{IntactFrame, frames_in, log_dir, read_file};
 use super::faults::Crash;
-use super::{Process, SimEvent, World, broker_node};
+use super::{FIRST_COPIES_SEED, Process, SimEvent, World, broker_node};
 
 /// A request for frames fails after this time.
 const REQUEST_TIME_MAX: Duration = Duration::from_millis(500);
@@ -68,11 +68,16 @@ enum Damage {
     Remove,
 }
 
+/// Whether the brokers of this seed repair holes while a rule is disabled.
+pub(super) fn draw_repairs(seed: u64) -> bool {
+    seed >= FIRST_COPIES_SEED && Rng::new(seed ^ 0x4e9a_14ed).chance(900)
+}
+
 impl Repairs {
-    pub(super) fn new(seed: u64, has_holes: bool) -> Repairs {
+    pub(super) fn new(seed: u64, repairs_holes: bool) -> Repairs {
         let mut rng = Rng::new(seed ^ 0x401e_5a11);
         Repairs {
-            is_due: has_holes && rng.chance(500),
+            is_due: repairs_holes && seed >= FIRST_COPIES_SEED && rng.chance(500),
             rng,
             has_damaged: false,
             reset: BTreeSet::new(),

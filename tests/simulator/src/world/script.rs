@@ -44,7 +44,7 @@ impl World {
             extra_faults: Vec::new(),
             session: limits::BROKER_SESSION_DEFAULT,
             drifts: false,
-            has_holes: false,
+            repairs_holes: true,
         });
         world.is_healing = true;
         world.hosting = Some(HostedQuorum::new(BrokerId(1)));

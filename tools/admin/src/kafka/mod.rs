@@ -13,6 +13,7 @@ use quire_broker::config::{HostPort, KafkaSecurity};
 use quire_client::DEFAULT_PORT;
 use quire_command::CommandFuture;
 use quire_command::choice::ClusterChoice;
+use quire_command::cluster_flags::with_cluster_flags;
 use quire_command::failure::{Exit, Failure};
 use quire_command::flags::{JsonArg, path_parser};
 use quire_command::output;
@@ -146,7 +147,8 @@ async fn bootstrap_servers(choice: &ClusterChoice, args: &ConfigArgs) -> Result<
     } else {
         let mut probe = args.target.build_probe(choice, || args.password.read_existing())?;
         probe.add_system_roots();
-        timeout(BROKER_LIST_TIMEOUT, probe.look(first)).await.unwrap_or_else(|_| Err("no answer".to_owned()))
+        let view = timeout(BROKER_LIST_TIMEOUT, probe.look(first)).await;
+        view.unwrap_or_else(|_| Err("no answer".into())).map_err(with_cluster_flags)
     };
     let mut servers = vec![first.to_string()];
     match view {
@@ -165,7 +167,7 @@ async fn check(choice: &ClusterChoice, args: &CheckArgs) -> Result<Exit, Failure
     // The brokers' certificate chains determine below whether a root is missing.
     probe.add_system_roots();
     let view = probe.look(first).await.map_err(|why| {
-        Failure::failed(format!("{first}: {why}")).hint(match first.port {
+        Failure::failed(format!("{first}: {}", with_cluster_flags(why))).hint(match first.port {
             DEFAULT_PORT => "that is the port of Quire's own clients; Kafka's clients need a Kafka listener, usually on 9092",
             _ => "--security and --user choose how to connect",
         })
@@ -184,7 +186,7 @@ async fn check(choice: &ClusterChoice, args: &CheckArgs) -> Result<Exit, Failure
                 lacks_root = true;
                 missing_root_warning(issuer)
             }),
-            Err(why) => Some(why),
+            Err(why) => Some(with_cluster_flags(why)),
         };
         match args.output.json {
             true => {

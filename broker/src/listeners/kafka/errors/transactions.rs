@@ -6,9 +6,8 @@ use quire_protocol::transaction::TransactionErrorKind;
 use quire_shard::error::RequestError;
 
 use super::{
-    CLUSTER_AUTHORIZATION_FAILED, COORDINATOR_LOAD_IN_PROGRESS, INVALID_REQUEST, INVALID_TXN_STATE,
-    NOT_ENOUGH_REPLICAS, RequestKind, TOPIC_AUTHORIZATION_FAILED, UNKNOWN_SERVER_ERROR,
-    UNSTABLE_OFFSET_COMMIT, error_code,
+    COORDINATOR_LOAD_IN_PROGRESS, INVALID_REQUEST, INVALID_TXN_STATE, NOT_ENOUGH_REPLICAS, RequestKind,
+    TOPIC_AUTHORIZATION_FAILED, UNKNOWN_SERVER_ERROR, UNSTABLE_OFFSET_COMMIT, error_code,
 };
 
 const INVALID_PRODUCER_EPOCH: i16 = 47;
@@ -75,8 +74,7 @@ impl TransactionRequest {
             (_, Produce(_)) => error_code(code, RequestKind::Produce),
             (_, TxnOffsetCommit(_)) => error_code(code, RequestKind::Group),
             (ErrorCode::InvalidRequest, _) => INVALID_REQUEST,
-            // A broker is too old. librdkafka retries forever unless the code is 31 or 53, and Java's client drops the message of 53.
-            (ErrorCode::NotPossible, FindCoordinator) => CLUSTER_AUTHORIZATION_FAILED,
+
             (_, FindCoordinator) => error_code(code, RequestKind::Coordinator),
             // The topic is a mirror.
             (ErrorCode::NotPossible, AddPartitionsToTxn(_)) => error_code(code, RequestKind::Produce),
