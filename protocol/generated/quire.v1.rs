@@ -489,6 +489,9 @@ pub struct RestoreArchiveResponse {
     /// One for each topic that is not restored.
     #[prost(string, repeated, tag = "10")]
     pub errors: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Whether a warning reports lost, skipped or repeated records from before the cut.
+    #[prost(bool, tag = "11")]
+    pub has_losses: bool,
     #[prost(message, optional, tag = "99")]
     pub advice: ::core::option::Option<crate::rpc::advice::Advice>,
 }
@@ -2780,7 +2783,8 @@ pub struct StartMirrorsRequest {
     /// What happens to a topic that exists here, and whose mirror the source has promoted.
     #[prost(enumeration = "ReturnStep", tag = "7")]
     pub return_step: i32,
-    /// Whether the cluster creates, deletes and undeletes the topics of the prefix as the source does. Absent changes nothing.
+    /// Whether the cluster creates, deletes and undeletes the topics of the prefix as the source does.
+    /// Absent means true for a prefix, but the request then fails if no topic matches.
     #[prost(bool, optional, tag = "8")]
     pub follows: ::core::option::Option<bool>,
 }
@@ -2987,6 +2991,9 @@ pub struct PromoteMirrorsRequest {
     /// Whether a forced promotion ignores the restore points.
     #[prost(bool, tag = "4")]
     pub keeps_all: bool,
+    /// Whether a planned promotion continues although groups or hidden topics stay behind at the source.
+    #[prost(bool, tag = "5")]
+    pub accepts_losses: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PromoteMirrorsResponse {

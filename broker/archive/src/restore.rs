@@ -213,6 +213,23 @@ impl Tail {
 
 /// Describes how a restore from this catalog differs from the lost cluster at the cut.
 pub fn list_warnings(catalog: &Catalog) -> Vec<String> {
+    let mut warnings = list_losses(catalog);
+    let Some(cut) = &catalog.cut else { return warnings };
+
+    let later = catalog.topics.iter().filter(|topic| {
+        !cut.partitions.contains_key(&first_partition(topic)) && topic.created_at >= cut.time
+    });
+    warnings.extend(
+        later.map(|topic| {
+            format!("topic \"{}\" was created after the cut, and is restored empty", topic.name)
+        }),
+    );
+    warnings.extend(describe_times(cut, &catalog.topics.iter().map(|topic| (topic.id, topic)).collect_map()));
+    warnings
+}
+
+/// Returns the warnings about records from before the cut that a restore lacks, or that a group then skips or repeats.
+pub fn list_losses(catalog: &Catalog) -> Vec<String> {
     const NO_CUT: &str = "the archive has no cut, so topics are restored up to the last upload: \
         transactions may be partial, and groups have no offsets";
     let mut warnings = Vec::from_iter(catalog.cut.is_none().then(|| NO_CUT.to_owned()));
@@ -224,7 +241,7 @@ pub fn list_warnings(catalog: &Catalog) -> Vec<String> {
                  --at takes an earlier restore point"
                     .to_owned()
             }
-            () if is_outside => "was created after the cut, and is restored empty".to_owned(),
+            () if is_outside => continue,
             () if is_on(&topic.inert, COPY_DISABLE) => {
                 format!("lacks the records since {COPY_DISABLE} was set")
             }
@@ -237,7 +254,6 @@ pub fn list_warnings(catalog: &Catalog) -> Vec<String> {
         warnings.push(format!("topic \"{}\" {why}", topic.name));
     }
     let topics = catalog.topics.iter().map(|topic| (topic.id, topic)).collect_map();
-    warnings.extend(catalog.cut.as_ref().and_then(|cut| describe_times(cut, &topics)));
     for (name, group) in catalog.cut.iter().flat_map(|cut| &cut.groups) {
         let behind = group.offsets.iter().filter_map(|(id, committed)| {
             let topic = topics.get(&id.topic)?;

@@ -20,7 +20,8 @@ pub fn derive(password: &[u8]) -> Password {
 pub fn derive_like(current: &Password, password: &[u8]) -> Password {
     let new_salt = random::<SALT_LEN>();
     let credential = |mechanism| {
-        let (salt, iterations) = match current.0.get(&mechanism) {
+        // The controller recognizes the credentials of one password by their common salt.
+        let (salt, iterations) = match current.0.get(&mechanism).or(current.0.values().next()) {
             Some(known) => (known.salt.clone(), known.iterations),
             None => (new_salt.to_vec(), ITERATIONS),
         };

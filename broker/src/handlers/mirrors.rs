@@ -56,12 +56,15 @@ pub(crate) async fn start(
     check_names(&request.topics)?;
     let admin = &caller.context.features.mirrors;
     let began = Instant::now();
-    if request.follows == Some(false) {
+    let is_first_page = request.first_topic.is_empty();
+    if request.follows == Some(false) && is_first_page {
         mirror_selections::unfollow(caller, &request).await?;
-        return Ok((Vec::new(), None));
     }
     let metadata = admin.select_source_topics(&request).await?;
-    if request.follows == Some(true) && request.first_topic.is_empty() {
+    // A return follows only the prefixes that the source has followed.
+    let follows =
+        request.follows.unwrap_or(request.topics.prefix().is_some() && request.return_step.is_none());
+    if follows && is_first_page {
         mirror_selections::follow(caller, &request).await?;
     }
     if request.return_step != Some(ReturnStep::Begin) {
@@ -162,11 +165,11 @@ pub(crate) async fn promote(
             sentence!("no mirror is selected; '{}' lists them", command!("mirror status")),
         ));
     }
-    let is_forced = mode != PromotionMode::Planned;
+    let is_forced = mode.is_forced();
     let mut plan = if is_forced {
         admin.plan_forced_promotion(&topics).await
     } else {
-        admin.plan_promotion(selection, &topics).await?
+        admin.plan_promotion(selection, &topics, mode).await?
     };
     if plan.waiting_for.is_empty() {
         for request in plan.take_requests(mode) {

@@ -45,5 +45,5 @@ pub(crate) fn check_may_change(caller: &Caller) -> Result<()> {
 }
 
 fn check_may_list(caller: &Caller) -> Result<()> {
-    access::require_grant(caller, Operation::DescribeConfigs, Resource::Cluster)
+    access::authorize(caller, Operation::DescribeConfigs, Resource::Cluster)
 }

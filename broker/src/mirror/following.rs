@@ -20,7 +20,7 @@ use super::admin::{MirrorAdmin, active_sources, topic_names};
 use super::omissions;
 use super::reconcile::{Failures, list_topics};
 use super::settings::copy_settings;
-use super::source::{HiddenTopics, Source, SourceError, SourceMetadata, SourceTopicSettings, explain};
+use super::source::{Hidden, Source, SourceError, SourceMetadata, SourceTopicSettings, explain};
 
 /// The pause between rounds grows with the source, because each round lists all of its topics.
 const INTERVAL_MIN: Duration = Duration::from_secs(3);
@@ -50,7 +50,7 @@ struct HiddenTopicsCheck {
     at: Instant,
     reported: Option<bool>,
     prefixes: Vec<String>,
-    result: HiddenTopics,
+    result: Hidden,
 }
 
 impl MirrorAdmin {
@@ -79,10 +79,10 @@ impl MirrorAdmin {
         })
     }
 
-    pub(super) fn hidden_topics(&self, source: &str) -> HiddenTopics {
+    pub(super) fn hidden_topics(&self, source: &str) -> Hidden {
         let changes = self.changes.borrow();
         let check = changes.get(source).and_then(|changes| changes.hidden_topics.as_ref());
-        check.map_or(HiddenTopics::None, |check| check.result)
+        check.map_or(Hidden::None, |check| check.result)
     }
 
     /// Whether the source is known to hide groups that read the mirrored topics.
@@ -92,13 +92,12 @@ impl MirrorAdmin {
     }
 
     pub(super) fn hidden_groups_warning(&self, source: &str) -> Option<String> {
-        let verb = match self.has_hidden_groups(source) {
-            true => "hides",
-            false => self.changes.borrow().get(source)?.may_hide_groups.then_some("may hide")?,
+        let hidden = match self.has_hidden_groups(source) {
+            true => Hidden::Certain,
+            false if self.changes.borrow().get(source)?.may_hide_groups => Hidden::Possible,
+            false => Hidden::None,
         };
-        Some(format!(
-            "\"{source}\" {verb} groups that read the mirrored topics, and they get no offsets here: allow its user to describe all groups"
-        ))
+        hidden.groups_warning(source)
     }
 
     async fn run_rounds(&self, source: &Source) {

@@ -13,7 +13,7 @@ use quire_shard::metadata_log::Metadata;
 use tokio::time::{Instant, sleep};
 
 use super::admin::{MirrorAdmin, active_sources, missing_section};
-use super::source::HiddenTopics;
+use super::source::Hidden;
 use super::status::partitions_of;
 use crate::findings::{Finding, Reporter, RoundedDuration};
 use crate::health_checks::Check;
@@ -82,7 +82,7 @@ impl MirrorAdmin {
             incomplete: topics.iter().filter(|topic| self.warnings.borrow().contains_key(&topic.id)).count(),
             misconfigured: self.changes.borrow().get(source).map_or(0, |it| it.settings.len()),
             unmirrored: self.omitted_topics(source).len(),
-            has_hidden_topics: self.hidden_topics(source) == HiddenTopics::Certain,
+            has_hidden_topics: self.hidden_topics(source) == Hidden::Certain,
             has_hidden_groups: self.has_hidden_groups(source),
             ..SourceSummary::default()
         };

@@ -156,7 +156,7 @@ impl MirrorAdmin {
         let sources = self.mirrors.sources.keys().map(|name| {
             let mut status = self.groups.status(name);
             status.warnings.extend(self.hidden_groups_warning(name));
-            let hidden = self.hidden_topics(name).warning(name);
+            let hidden = self.hidden_topics(name).topics_warning(name);
             let unmirrored = self
                 .unchecked_warning(name)
                 .into_iter()

@@ -116,7 +116,7 @@ async fn request_point(mirrors: &Mirrors, source: &Source, term: u64) -> Result<
     let response = source.restore_point(&followed_topics(&before, source)).await;
     let image = metadata.image();
     let (change, interval) = match response {
-        Ok(PointResponse { mut point, linked_topics, bytes }) => {
+        Ok(PointResponse { mut point, linked_topics, bytes, .. }) => {
             wait_for_new_topics(&before, name, &linked_topics, &mut point);
             let announcement = mirrors.points.update(name, term, |it| {
                 it.tracker.add([&before, &image], (asked_at.time, asked_at.timestamp), &point);

@@ -40,10 +40,18 @@ const LEADERS_WAIT_MAX: Duration = Duration::from_secs(2);
 pub(crate) enum PromotionMode {
     /// At the source's ends.
     Planned,
+    /// At the source's ends, even if groups or hidden topics stay behind.
+    PlannedAcceptingLosses,
     /// At the restore points, for topics that have one.
     Forced,
     /// Wherever they are.
     ForcedKeepingAll,
+}
+
+impl PromotionMode {
+    pub(crate) fn is_forced(self) -> bool {
+        matches!(self, PromotionMode::Forced | PromotionMode::ForcedKeepingAll)
+    }
 }
 
 /// The result of one attempt.
@@ -53,6 +61,8 @@ pub(crate) struct PromotionPlan {
     ready: Vec<(Arc<Topic>, PartitionEnds)>,
     pub(crate) waiting_for: Vec<Sentence>,
     pub(crate) warnings: Vec<Sentence>,
+    /// The groups and the hidden topics that would stay behind at the source.
+    losses: Vec<String>,
 }
 
 type PartitionEnds = Vec<(PartitionIndex, Offset)>;
@@ -71,6 +81,7 @@ impl MirrorAdmin {
         &self,
         selection: &TopicSelection,
         topics: &[Arc<Topic>],
+        mode: PromotionMode,
     ) -> Result<PromotionPlan> {
         if let Some(topic) = topics.iter().find(|topic| topic.mirror_state() == MirrorState::Returning) {
             return Err(not_possible(sentence!(
@@ -95,11 +106,21 @@ impl MirrorAdmin {
             whole.ready.extend(plan.ready);
             whole.waiting_for.extend(plan.waiting_for);
             whole.warnings.extend(plan.warnings);
+            whole.losses.extend(plan.losses);
         }
         if !whole.waiting_for.is_empty() {
             return Ok(PromotionPlan::waiting(first_sentences(whole.waiting_for)));
         }
-        Ok(PromotionPlan { warnings: first_sentences(whole.warnings), ..whole })
+        if let Some((first, others)) = whole.losses.split_first()
+            && mode == PromotionMode::Planned
+        {
+            let more =
+                if others.is_empty() { String::new() } else { format!(" (and {} more)", others.len()) };
+            return Err(not_possible(format!("{first}{more}. To promote despite that, add --accept-loss")));
+        }
+
+        let warnings = first_sentences(whole.losses.drain(..).map(Sentence::from).chain(whole.warnings));
+        Ok(PromotionPlan { warnings, ..whole })
     }
 
     /// Takes the source's last known ends from the leaders that respond.
@@ -146,11 +167,16 @@ impl MirrorAdmin {
         if first.waiting_for.is_empty() {
             let ids = Vec::from_iter(topics.iter().map(|topic| topic.id));
             match self.groups.copy_final_offsets(name, &ids, false).await {
-                Ok(warnings) => first.warnings.extend(warnings.into_iter().map(Sentence::from)),
+                Ok(uncopied) => first.losses.extend(uncopied),
                 Err(why) => {
                     first.waiting_for.push(sentence!("the groups' offsets are not copied yet: {why}"))
                 }
             }
+            let source_ids =
+                Vec::from_iter(topics.iter().filter_map(|topic| topic.mirror.as_ref()?.topic_id));
+            first.losses.extend(
+                source.hidden_groups(&source_ids).await.map_err(source_failure)?.groups_warning(name),
+            );
         }
         // An incomplete copy is surveyed again too, because waiting does not help while producers write.
         sleep_until(quiet_at).await;
@@ -159,7 +185,11 @@ impl MirrorAdmin {
         let image = self.mirrors.cluster.metadata.image();
         let hidden =
             source.hidden_topics(listed.report.has_hidden_topics, &listed.selected_prefixes(&image)).await;
-        first.warnings.extend(hidden.map_err(source_failure)?.warning(name).map(Sentence::from));
+        let hidden = hidden.map_err(source_failure)?.topics_warning(name);
+        match selection {
+            TopicSelection::Prefix(_) => first.losses.extend(hidden),
+            TopicSelection::Named(_) => first.warnings.extend(hidden.map(Sentence::from)),
+        }
         first.warnings.extend(omissions::check_promotion(&image, &listed, selection.prefix(), topics)?);
         Ok(if second.waiting_for.is_empty() { first } else { second })
     }
@@ -239,8 +269,7 @@ impl PromotionPlan {
                 room -= topic.partitions.len();
             }
         }
-        let (is_forced, keeps_all) =
-            (mode != PromotionMode::Planned, mode == PromotionMode::ForcedKeepingAll);
+        let (is_forced, keeps_all) = (mode.is_forced(), mode == PromotionMode::ForcedKeepingAll);
         requests.into_iter().map(|topics| MirrorRequest::Promote { topics, is_forced, keeps_all }).collect()
     }
 

@@ -22,7 +22,7 @@ pub(crate) struct StartRequest {
     pub(crate) accepts_gaps: bool,
     /// `None` refuses the topics that exist here and are not mirrors.
     pub(crate) return_step: Option<ReturnStep>,
-    /// Whether the prefix becomes a followed selection; `None` changes nothing.
+    /// Whether the prefix becomes a followed selection; `None` means yes, except in a return.
     pub(crate) follows: Option<bool>,
 }
 
@@ -115,7 +115,7 @@ impl MirrorAdmin {
         let image = self.mirrors.cluster.metadata.image();
         let report = source.topic_report(image.cluster_id().unwrap_or_default(), &[]).await.ok()?;
         let reported = report.and_then(|(_, report)| report.has_hidden_topics);
-        source.hidden_topics(reported, &[prefix].collect_set()).await.ok()?.warning(&request.source)
+        source.hidden_topics(reported, &[prefix].collect_set()).await.ok()?.topics_warning(&request.source)
     }
 
     /// Plans these of the selected topics, or says for each why it cannot be mirrored.

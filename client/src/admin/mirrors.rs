@@ -32,8 +32,8 @@ pub struct StartOptions {
     pub replicas: Option<u32>,
     /// Whether halted partitions continue after records that the source has removed.
     pub accepts_gaps: bool,
-    /// Whether the cluster from now on creates, deletes and undeletes the selected topics as the source does. `None` changes nothing.
-    /// It needs [`TopicSelection::All`] or a prefix.
+    /// Whether the cluster from now on creates, deletes and undeletes the selected topics as the source does.
+    /// It needs [`TopicSelection::All`] or a prefix, and for those `None` means yes. Only `None` fails if no topic matches.
     pub follows: Option<bool>,
 }
 
@@ -321,6 +321,19 @@ impl Admin {
     /// if the principal is not an administrator, or the request fails.
     pub async fn promote_mirrors(&self, topics: &TopicSelection) -> Result<PromotionProgress, Error> {
         self.promote(topics, control::PromoteMirrorsRequest::default()).await
+    }
+
+    /// Like [`Admin::promote_mirrors`], but continues if the offsets of some groups cannot be copied, or the source hides topics.
+    /// **Those groups may skip or repeat records.**
+    ///
+    /// # Errors
+    /// As [`Admin::promote_mirrors`].
+    pub async fn promote_mirrors_accepting_losses(
+        &self,
+        topics: &TopicSelection,
+    ) -> Result<PromotionProgress, Error> {
+        self.promote(topics, control::PromoteMirrorsRequest { accepts_losses: true, ..Default::default() })
+            .await
     }
 
     /// Like [`Admin::promote_mirrors`], without asking the source. **Topics with transactions go back to their restore points, open

@@ -45,6 +45,8 @@ pub struct RestoreReport {
     pub aborted_transactions: u64,
     /// The differences from the lost cluster at that moment.
     pub warnings: Vec<String>,
+    /// Whether a warning reports **lost, skipped or repeated records** from before that moment.
+    pub has_losses: bool,
     /// The reason for each topic that is **not restored**.
     pub errors: Vec<String>,
 }
@@ -116,6 +118,7 @@ impl Admin {
             groups: sent.groups,
             aborted_transactions: sent.aborted_transactions,
             warnings: advice::all_received(sent.warnings, sent.advice.as_ref()),
+            has_losses: sent.has_losses,
             errors: advice::all_received(sent.errors, sent.advice.as_ref()),
         })
     }

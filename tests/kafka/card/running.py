@@ -48,7 +48,7 @@ class RunningGroup:
         wait_for(f"the commits after {what}", lambda: self.quire.committed(self.topic) == self.ends())
 
     def change(self, command: str, *options: object) -> None:
-        self.quire("group", command, self.topic, *options, "--timeout", "60s")
+        self.quire("group", command, self.topic, *options, "--timeout", "60s", "--yes")
 
 
 def move_running_group(quire: Quire, client: Session, topic: str, *, is_static: bool = False, **options: Any) -> None:

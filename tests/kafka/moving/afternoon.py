@@ -202,7 +202,7 @@ def move_permissions(source: Side, cluster: MirrorCluster) -> None:
     billing = cluster.add_user("billing")
     wait_for("the permission", lambda: cluster.mirror("acls", "kafka", saying="billing"))
     assert_equal(cluster.side.acls("billing"), set())
-    cluster.mirror("acls", "kafka", "--execute")
+    cluster.mirror("acls", "kafka", "--execute", "--yes")
     wait_until_equal("the permissions", lambda: cluster.side.acls("billing"), source.acls("billing"))
     wait_until_equal("the user's topics", lambda: set(billing.topics()), {"orders", "payments"})
     assert_equal(billing.resume("billing", "orders"), cluster.side.resume("billing", "orders"))

@@ -119,7 +119,7 @@ class Day:
 def prepare(cluster: DefaultCluster, transcript: Transcript, prompt: str = "") -> Terminal:
     terminal = Terminal(cluster, transcript, prompt)
     terminal.must("cluster", "profile")
-    terminal.must("archive", "enable", "--yes")
+    terminal.must("archive", "enable", "--per-topic", "--yes")
     return terminal
 
 

@@ -58,7 +58,7 @@ class Pair:
         in_parallel(lambda name: terminal.must("topic", "create", name, "--partitions", 2, "--if-not-exists"), job.TOPICS)
         self.change_reports()
         self.archive()
-        self.standby.terminal.must("mirror", "start", self.active.name, "--all", "--follow")
+        self.standby.terminal.must("mirror", "start", self.active.name, "--all")
         for topic in self.topics:
             topic.standby = self.standby.terminal
 

@@ -34,7 +34,7 @@ class ArchivingBroker(Standalone):
     def grant(self) -> None:
         for scope in (("--prefix", "own."), ("--group", "own."), ("--transactional-id", "own.*")):
             self("acl", "add", "anonymous", "all", *scope)
-        self("acl", "add", "anonymous", "all", "--topic", DENIED, "--deny")
+        self("acl", "add", "anonymous", "all", "--topic", DENIED, "--deny", "--yes")
 
 
 def change_names(quire: Quire, hidden: set[str]) -> Iterator[str]:
@@ -45,17 +45,17 @@ def change_names(quire: Quire, hidden: set[str]) -> Iterator[str]:
         quire("produce", topic, RECORD if topic in hidden else "own record")
         quire("consume", topic, "--group", OWN_GROUP, "--no-follow")
 
-    quire("archive", "enable", "--yes")
+    quire("archive", "enable", "--per-topic", "--yes")
     for topic in (OWN_TOPIC, DENIED, FOREIGN, "own.moved"):
         fill(topic)
     quire("consume", FOREIGN, "--group", "hidden-group", "--no-follow")
     quire("group", "config", "hidden-group", "--set", "share.delivery.count.limit=3")
     quire("user", "create", "hidden-user", "--password")
     quire("archive", "checkpoint")
-    quire("archive", "restore", quire.env["QUIRE_ARCHIVE_URL"], "--topic", FOREIGN, "--as", COPY)
+    quire("archive", "restore", quire.env["QUIRE_ARCHIVE_URL"], "--topic", FOREIGN, "--as", COPY, "--yes")
     for topic in ("own.moved", DENIED):
         quire("topic", "delete", topic, "--yes")
-    quire("topic", "undelete", "own.moved", "--as", RENAMED)
+    quire("topic", "undelete", "own.moved", "--as", RENAMED, "--yes")
     yield "after a restore and a renaming"
 
     quire("topic", "create", DENIED, "--partitions", 1)

@@ -59,7 +59,7 @@ def consume_with_entries(quire: Quire) -> None:
     for topic in ("orders", "orders-again"):
         quire.create(topic)
     quire.produce("orders", numbered(0, 10))
-    quire("acl", "remove", "anonymous", "administer")
+    quire("acl", "remove", "anonymous", "administer", "--yes")
     assert_equal(call("TopicCommand", "--list").split(), ["orders"])
     assert_equal(consume(5), [5])
     assert_equal(reset(2), [2])

@@ -27,7 +27,7 @@ def many_permissions(meter: Meter) -> None:
         meter.quire("acl", "list")
     for permission in ("produce", "consume", "join"):
         meter.quire("acl", "add", "anonymous", permission)
-    meter.quire("acl", "remove", "anonymous", "administer")
+    meter.quire("acl", "remove", "anonymous", "administer", "--yes")
     check = Request("Metadata", 12, Topics=[dict(Name=topic)], IncludeTopicAuthorizedOperations=True)
     meter.measure("check all operations on a topic", CONSTANT, [check] * 15)
 

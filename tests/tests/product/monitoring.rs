@@ -193,7 +193,7 @@ async fn broker_failures_fire_alerts() -> Result<()> {
     // This cluster has no mirrors, archive or share groups. The test of the manual's metrics has them.
     let absent = ["quire_mirror_", "quire_archive_", "quire_share_"];
     let words = words.filter(|word| !absent.iter().any(|prefix| word.starts_with(prefix)));
-    operator.run("group pause billing").await?;
+    operator.run("group pause billing --yes").await?;
     // Only a restore or a loss of records gives this metric a series. The test of the manual's metrics causes one.
     for metric in words.filter(|word| word.starts_with("quire_") && *word != "quire_transaction_hanging") {
         prometheus.wait_for_result(metric).await?;

@@ -31,7 +31,7 @@ async fn start_cluster(folder: &Path, server: &S3Server) -> Result<(Cluster, Cli
     Ok((cluster, client))
 }
 
-fn run_quire(home: &Path, server: &S3Server, args: &[&str]) -> Result<Vec<u8>> {
+fn run_quire(home: &Path, server: &S3Server, args: &[&str], code: i32) -> Result<Vec<u8>> {
     let mut command = Command::new(quire_binary()?);
     command
         .args(args)
@@ -40,7 +40,7 @@ fn run_quire(home: &Path, server: &S3Server, args: &[&str]) -> Result<Vec<u8>> {
         .env("XDG_CONFIG_HOME", home)
         .env_remove("QUIRE_PROFILE");
     let output = command.output()?;
-    ensure!(output.status.success(), "{args:?}: {output:?}");
+    ensure!(output.status.code() == Some(code), "{args:?}: {output:?}");
     Ok(output.stdout)
 }
 
@@ -148,9 +148,11 @@ async fn a_lost_cluster_is_restored_to_one_moment() -> Result<()> {
     disks.close()?;
 
     let (successor, client) = start_cluster(home.path(), &server).await?;
-    let quire = |args: &[&str]| run_quire(home.path(), &server, args);
+    let quire = |args: &[&str]| run_quire(home.path(), &server, args, 0);
     quire(&["cluster", "profile", "--data", &successor.nodes()[0].data().to_string_lossy()])?;
-    let report: Value = serde_json::from_slice(&quire(&["archive", "restore", &server.url(), "--json"])?)?;
+    // The exit code reports the lost topic.
+    let report = run_quire(home.path(), &server, &["archive", "restore", &server.url(), "--json"], 1)?;
+    let report: Value = serde_json::from_slice(&report)?;
     assert_eq!([&report["topics"], &report["partitions"], &report["groups"]], [3, 6, 1], "{report}");
     assert_eq!(
         report["warnings"],

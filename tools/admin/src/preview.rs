@@ -14,7 +14,7 @@ pub struct PreviewArgs {
     /// Only show whom this would cut off or let in
     #[arg(long)]
     pub(crate) dry_run: bool,
-    /// Do not ask
+    /// Do not ask; after a warning, a script needs this
     #[arg(short, long)]
     pub(crate) yes: bool,
 }
@@ -25,7 +25,7 @@ impl PreviewArgs {
         self.decide(&access_preview::print(client, changes, self.dry_run).await)
     }
 
-    /// Returns whether to make the changes. Without a terminal a warning stops nothing, so that existing scripts keep working.
+    /// Returns whether to make the changes. Fails if a warning is not accepted.
     pub(crate) fn decide(&self, preview: &AccessPreview) -> Result<bool, Failure> {
         if self.dry_run {
             output::note(match preview.warnings.is_empty() {
@@ -34,9 +34,9 @@ impl PreviewArgs {
             });
             return Ok(false);
         }
-        match preview.warnings.is_empty() || self.yes || question::is_confirmed("Continue?") {
-            true => Ok(true),
-            false => Err(Failure::failed("nothing was changed: not confirmed")),
+        if !preview.warnings.is_empty() && !self.yes {
+            question::require_confirmation("Continue?", "nothing was changed")?;
         }
+        Ok(true)
     }
 }

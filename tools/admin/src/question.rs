@@ -21,9 +21,15 @@ pub fn ask_yes_no(question: &str) -> bool {
     read.is_ok() && matches!(answer.trim().to_lowercase().as_str(), "y" | "yes")
 }
 
-/// Like [`ask_yes_no`], but returns true without a terminal, so that existing scripts keep working.
+/// Like [`ask_yes_no`], but returns true without a terminal. It suits only a command that does no more than its arguments say.
 pub fn is_confirmed(question: &str) -> bool {
     !is_interactive() || ask_yes_no(question)
+}
+
+/// Prints the warnings about a loss that the command foresees. If there are any, fails unless the user accepts them.
+pub fn accept_warnings(warnings: &[String], yes: bool, what: &str) -> Result<(), Failure> {
+    warnings.iter().for_each(|warning| output::note(&format!("warning: {warning}")));
+    if warnings.is_empty() || yes { Ok(()) } else { require_confirmation("Continue?", what) }
 }
 
 /// Fails unless the user confirms on a terminal; scripts need `--yes`. The error starts with `what`.

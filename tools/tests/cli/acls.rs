@@ -25,7 +25,7 @@ fn an_exact_name_opens_one_topic_and_a_denial_wins_and_ends_streams() {
 
     let mut consumer = home.spawn(&words(&format!("consume flights --from beginning --follow {billing}")));
     assert_eq!(consumer.line().trim_end(), "one");
-    run("acl add * consume --prefix fl --deny");
+    run("acl add * consume --prefix fl --deny --yes");
     assert_eq!(consumer.end().status.code(), Some(4));
     let (reason, _) = home.output(&words(&format!("acl check billing consume --topic flights {billing}")), 1);
     assert!(reason.ends_with("quire acl remove '*' read --prefix fl --deny\n"), "{reason}");
@@ -64,7 +64,7 @@ fn a_member_reads_in_its_group_but_neither_resets_nor_deletes_it() {
     home.stdout(&words("acl remove billing reset --group bill --deny"));
     home.stdout(&words(&reset));
     // The role's name also removes the entries that it stands for.
-    home.stdout(&words("acl remove billing join --group bill"));
+    home.stdout(&words("acl remove billing join --group bill --yes"));
     assert_eq!(home.json(&words("acl list --json")).len(), 1);
 }
 
@@ -97,7 +97,7 @@ fn a_viewer_sees_everything_but_records_and_changes_nothing() {
     ] {
         home.expect_failure(&words(&format!("{line} {billing}")), 4);
     }
-    home.stdout(&words("acl remove billing view"));
+    home.stdout(&words("acl remove billing view --yes"));
     assert_eq!(home.stdout(&words("acl list")), "");
 }
 
@@ -147,7 +147,7 @@ fn a_permission_for_a_host_applies_only_there_and_a_denial_outlives_its_user() {
     run(&format!("acl check billing consume --topic flights {billing}"));
     let mut consumer = home.spawn(&words(&format!("consume flights --from beginning --follow {billing}")));
     assert_eq!(consumer.line().trim_end(), "one");
-    run("acl add billing consume --host 127.0.0.1 --deny");
+    run("acl add billing consume --host 127.0.0.1 --deny --yes");
     assert_eq!(consumer.end().status.code(), Some(4));
 
     run("acl add other consume");

@@ -2,6 +2,8 @@
 
 use serde_json::json;
 
+use crate::chains::company_ca_chain;
+use crate::site::{Site, assert_contains};
 use crate::support::{Dev, Home, path, text, words};
 use crate::three::ThreeBrokers;
 
@@ -51,14 +53,70 @@ fn the_example_applies_once_and_then_only_a_changed_password() {
     assert_eq!(run("pencil", &[]), "~ user billing: new password\n");
     home.file("secret", "\u{feff}pencil\r\n");
     let from_file = "\u{feff}users = [{ name = 'billing', password_file = 'secret' }]";
-    assert_eq!(apply(home, from_file, "", 0).0, "");
+    let removed = apply(home, from_file, "", 0).0;
+    assert!(removed.lines().all(|line| line.starts_with("- permission: billing may")), "{removed}");
     // A viewer must not be able to test guesses.
     apply(home, from_file, &format!("--dry-run {}", profile_of(home, "viewer", "view")), 4);
     home.stdout(&words("user revoke billing --yes"));
     let (changes, warning) = apply(home, from_file, "", 0);
     assert!(changes.is_empty() && warning.contains("billing stays revoked"), "{changes}{warning}");
     assert!(warning.contains("quire user password billing --password-file FILE"), "{warning}");
-    assert_eq!(apply(home, "users = [{ name = 'support' }]", "--prune users", 0).0, "- user viewer\n");
+    let pruned = apply(home, "users = [{ name = 'support' }]", "--prune users", 0).0;
+    assert_eq!(Vec::from_iter(pruned.lines().filter(|line| line.starts_with("- user"))), ["- user viewer"]);
+}
+
+#[test]
+fn a_declared_principal_has_exactly_the_grants_of_the_file() {
+    let dev = Dev::with_topic("payroll");
+    let home = &dev.home;
+    let file = |may: &str, topic: &str| {
+        format!(
+            "users = [{{ name = 'support'{may} }}]
+            permissions = [{{ principal = 'token', operation = 'read', topic = '{topic}' }}]"
+        )
+    };
+    let reads = |principal: &str, topic: &str| {
+        home.quire(&["acl", "check", principal, "consume", "--topic", topic]).ok().is_ok()
+    };
+    apply(home, &file(", may = ['consume:orders', 'consume:payroll']", "payroll"), "", 0);
+    home.stdout(&words("acl add other consume --topic payroll"));
+    home.stdout(&words("acl add support read --topic orders-eu --deny"));
+
+    let profile = home.file("support.toml", "");
+    home.stdout(&["user", "renew", "support", "--out", path(&profile)]);
+    home.stdout(&words("produce payroll one"));
+    let mut consumer =
+        home.spawn(&["consume", "payroll", "--follow", "--from", "0", "--profile", path(&profile)]);
+    assert_eq!(consumer.line(), "one");
+    let narrow = file(", may = ['consume:orders']", "orders");
+    let (_, refusal) = apply(home, &narrow, "", 1);
+    assert!(refusal.contains("--allow-access-loss") && reads("support", "payroll"), "{refusal}");
+
+    apply(home, &narrow, "--allow-access-loss", 0);
+    assert_eq!(
+        ["support", "token", "other"].map(|principal| reads(principal, "payroll")),
+        [false, false, true]
+    );
+    assert_eq!(["orders", "orders-eu"].map(|topic| reads("support", topic)), [true, false]);
+    apply(home, "users = [{ name = 'support' }]", "--allow-access-loss", 0);
+    assert!(!reads("support", "orders"));
+}
+
+#[test]
+fn a_new_user_does_not_take_the_name_of_an_outside_certificate() {
+    let mut site = Site { broker: None, home: Home::new(), kafka: String::new() };
+    let authority = site.home.file("company.pem", company_ca_chain().0);
+    site.home.file("quire.toml", format!("[tls]\nclient_authorities = {authority:?}"));
+    site.resume();
+    site.run("acl add billing consume --prefix orders");
+
+    site.home.file("cluster.toml", "users = [{ name = 'billing', may = 'consume:orders' }]");
+    assert_contains(
+        &site.output("apply cluster.toml", 1).1,
+        &["outside certificates", "--allow-access-loss"],
+    );
+    assert_contains(&site.output("user create billing", 1).1, &["outside certificates", "--yes"]);
+    assert_eq!(site.run("apply cluster.toml --allow-access-loss"), "+ user billing\n");
 }
 
 #[test]
@@ -135,7 +193,9 @@ fn pruning_spares_the_caller_tools_topics_and_the_denials_of_others() {
     let after = "topics = [{ name = 't' }]\nusers = []\nquotas = [{ user = 'u', connections = 2 }]
         permissions = [{ principal = 'u', operation = 'write', topic = 't', host = '0::1/128' }]";
     apply(home, before, "", 0);
-    assert_eq!(apply(home, after, "--allow-data-loss", 0).0, "");
+    let narrowed = "- permission: u may consume topics that begin with \"t\"\n\
+        - permission: u may read in groups that begin with \"g\"\n";
+    assert_eq!(apply(home, after, "--allow-data-loss --dry-run", 0).0, narrowed);
     let pipeline = profile_of(home, "pipeline", "administer");
     let flags = format!("--prune topics,settings,users,permissions,quotas --allow-data-loss {pipeline}");
     let expected = "~ quota for user \"u\": partitions 3 -> none\n\

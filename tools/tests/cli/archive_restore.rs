@@ -203,6 +203,6 @@ fn a_restore_names_the_groups_whose_unread_records_were_trimmed() {
     {
         dev.home.stdout(&words(line));
     }
-    let plan = bucket.stdout(&restore(&bucket, &["--dry-run"]));
+    let (plan, _) = bucket.output(&restore(&bucket, &["--dry-run"]), 1);
     assert!(plan.contains("group \"g\" misses records of \"t\""), "{plan}");
 }

@@ -34,7 +34,7 @@ fn records_stay_without_copying_until_retention_or_deletion() {
     run("topic alter t --config remote.log.copy.disable=true");
     produce(5..8);
     assert_eq!(run("consume t"), numbered(0..8));
-    run("topic alter t --config retention.bytes=1");
+    run("topic alter t --config retention.bytes=1 --yes");
     wait_for_head(5, 5);
     assert!(has_frames(bucket.path()), "expired objects stay for the grace period");
     run("topic alter t --config retention.bytes=-1 --config remote.log.copy.disable=false");
@@ -46,7 +46,9 @@ fn records_stay_without_copying_until_retention_or_deletion() {
     dev.home.run_with_stdin(&words("produce other"), numbered(0..1));
     run("archive checkpoint");
     run("topic delete other --purge");
-    run("topic alter t --config remote.storage.enable=false --config remote.log.delete.on.disable=true");
+    run(
+        "topic alter t --config remote.storage.enable=false --config remote.log.delete.on.disable=true --yes",
+    );
     block_until("the objects of both topics are removed", || !has_frames(bucket.path()));
     assert_eq!(run("consume t"), numbered(5..8));
 }

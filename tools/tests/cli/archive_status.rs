@@ -69,7 +69,7 @@ fn enable_lists_the_topics_and_needs_consent() {
         "{refused}"
     );
     assert_eq!(std::fs::read_dir(bucket.path()).expect("it exists").count(), 0);
-    assert_eq!(home.json(&words("archive enable --yes --json"))[0]["topics"], json!(["t"]));
+    assert_eq!(home.json(&words("archive enable --yes --per-topic --json"))[0]["topics"], json!(["t"]));
     assert_eq!(status(&home)["is_enabled"], true);
     assert!(!warns("topic create u --config remote.storage.enable=true"));
 
@@ -79,4 +79,28 @@ fn enable_lists_the_topics_and_needs_consent() {
         shown.lines().filter(|row| row.split_whitespace().next().is_some_and(archive::is_setting)),
     );
     assert!(rows.len() >= 2 && rows.iter().all(|row| row.contains("set for this topic")), "{shown}");
+}
+
+#[test]
+fn the_archive_has_every_present_and_later_topic_that_has_not_opted_out() {
+    let (home, bucket) = (Home::new(), Home::new());
+    let (_broker, _) = Dev::spawn_with(&home, &["--ephemeral"], &[("QUIRE_ARCHIVE_URL", bucket.path())]);
+    let run = |line: &str| home.stdout(&words(line));
+    let counts = || {
+        let stored = home.json(&words("archive checkpoint --json")).remove(0);
+        json!([stored["topics"], stored["unarchived_topics"]])
+    };
+    run("topic create present");
+    run("topic create scratch --config remote.storage.enable=false");
+    assert_eq!(home.json(&words("archive enable --yes --json"))[0]["topics"], json!(["present"]));
+    run("topic create later");
+    assert_eq!(counts(), json!([2, 1]));
+
+    run("cluster defaults --unset remote.storage.enable");
+    run("topic create forgotten");
+    let error = home.expect_failure(&words("archive checkpoint"), 1);
+    assert!(error.contains("lacks 1 topic, such as forgotten"), "{error}");
+    assert!(home.expect_failure(&words("archive enable"), 1).contains("--yes"));
+    run("archive enable --per-topic");
+    assert_eq!(counts(), json!([2, 2]));
 }

@@ -205,7 +205,7 @@ fn a_record_that_is_damaged_everywhere_is_shown_and_costs_only_its_offset() {
     let home = &three.home;
     produce_values(home, &["--replicas", "3"]);
     home.stdout(&["cluster", "ready", "--wait", "50s"]);
-    let elect = words("topic elect orders --unclean 0");
+    let elect = words("topic elect orders --unclean 0 --yes");
     assert!(home.expect_failure(&elect, 1).contains("NOT_POSSIBLE"));
     for broker in 1..=3 {
         let (file, position) = locate_third_value(&three.data(broker));
@@ -241,7 +241,7 @@ fn damaged_sole_replica_accepts_writes_after_unclean_election() {
     let data = home.path().join("data");
     let dev = Dev::start_in(home, &["--data", path(&data)]);
     produce_values(&dev.home, &[]);
-    let elect = ["topic", "elect", "orders", "--unclean", "0"];
+    let elect = ["topic", "elect", "orders", "--unclean", "0", "--yes"];
     assert!(dev.home.expect_failure(&elect, 1).contains("no damage has been found"));
     let unknown = dev.home.expect_failure(&["topic", "elect", "orders", "--unclean", "7", "--dry-run"], 1);
     assert!(unknown.contains("UNKNOWN_PARTITION"), "{unknown}");
@@ -260,6 +260,7 @@ fn damaged_sole_replica_accepts_writes_after_unclean_election() {
     let home = &dev.home;
     assert_eq!(home.status(&[])["is_well"], false);
     assert!(home.expect_failure(&["produce", "orders", "refused"], 1).contains("--unclean"));
+    assert!(home.expect_failure(&words("topic elect orders --unclean 0"), 1).contains("--yes"));
     let elected = home.quire(&elect).output().expect("it runs");
     assert!(
         elected.status.success() && text(&elected.stderr).contains("1 record would be lost (offsets 2)"),
@@ -300,7 +301,7 @@ fn the_plan_and_the_status_say_what_an_unclean_election_does_to_transactions_key
     let dev = start();
     let run = |line| dev.home.stdout_unchecked(&words(line));
     dev.home.expect_failure(&words("consume orders --from beginning --no-follow"), 1);
-    for line in ["topic elect orders --unclean 0 --dry-run", "topic elect orders --unclean 0 --json"] {
+    for line in ["topic elect orders --unclean 0 --dry-run", "topic elect orders --unclean 0 --json --yes"] {
         assert_contains(
             &run(line),
             &["also on a standby", "an earlier value, or none", "twice", "not read from the archive"],

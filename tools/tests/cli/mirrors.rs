@@ -83,7 +83,7 @@ fn planned_move_keeps_records_and_groups_along_a_chain() {
 fn mirror_follows_its_sources_settings_or_halts() {
     let (a, b) = Site::pair();
     a.run("topic create table --partitions 1 --config cleanup.policy=compact");
-    b.run("mirror start old --all");
+    b.run("mirror start old --all --no-follow");
     b.run("topic alter t --config retention.bytes=1GiB");
     a.run("topic alter t --config retention.ms=-1");
     a.run("topic alter table --config cleanup.policy=delete");
@@ -128,7 +128,7 @@ fn promotion_refuses_a_copy_that_outgrew_its_retention_bytes() {
 fn promotion_of_all_names_new_and_deleted_topics() {
     let (a, b) = Site::pair();
     a.run("topic create scratch --partitions 1");
-    b.run("mirror start old --all");
+    b.run("mirror start old --all --no-follow");
     a.run("topic delete scratch --yes");
     assert_contains(
         &b.output("mirror promote --all", 1).1,
@@ -258,7 +258,7 @@ fn changes_during_an_outage_halt_or_extend_the_mirror() {
     let (a, mut b) = Site::pair();
     a.run("topic create replaced --partitions 1");
     a.run("topic create grown --partitions 1");
-    b.run("mirror start old --all");
+    b.run("mirror start old --all --no-follow");
     for topic in ["t", "replaced"] {
         a.produce(topic, 0..3);
         b.await_status(topic, "/0/copied_to", 3);
@@ -295,7 +295,7 @@ fn changes_during_an_outage_halt_or_extend_the_mirror() {
         json!(["the source's topic was deleted and created again"])
     );
     b.await_status("grown", "/1/copied_to", 1);
-    a.run("acl remove anonymous describe --all-groups");
+    a.run("acl remove anonymous describe --all-groups --yes");
     let report = b.compare("grown", 0);
     assert_eq!(report["partitions"][1]["records"], 1);
     assert_eq!(report["notes"], json!(["groups that the source's user may not describe were not compared"]));
@@ -332,11 +332,8 @@ fn check_names_what_is_missing_and_acls_are_copied_once() {
     assert_contains(&b.check("old", 0), &["warning: the default of retention.ms is", "and 3600000 here"]);
     a.run("cluster defaults --set retention.ms=2h");
     assert_contains(&b.check("old", 0), &["retention.ms is 7200000 at the source"]);
-    b.run("topic create t --partitions 1");
-    assert_contains(&b.check("old", 1), &["problem: other topics of this cluster have these names [t]"]);
-    b.output("mirror start old t", 1);
 
-    for (flags, status) in [("", "new"), (" --execute", "added"), (" --execute", "present")] {
+    for (flags, status) in [("", "new"), (" --execute --yes", "added"), (" --execute --yes", "present")] {
         for line in b.json(&format!("mirror acls old -c quire.toml{flags}"), 0) {
             assert_eq!(
                 line["status"],
@@ -345,6 +342,9 @@ fn check_names_what_is_missing_and_acls_are_copied_once() {
         }
     }
     assert_eq!(b.run("acl list"), a.run("acl list --principal billing"));
+    b.run("topic create t --partitions 1");
+    assert_contains(&b.check("old", 1), &["problem: other topics of this cluster have these names [t]"]);
+    b.output("mirror start old t", 1);
     assert_contains(
         &b.run("mirror acls old -c quire.toml"),
         &["covers this cluster's own topics, such as \"t\""],

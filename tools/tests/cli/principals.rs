@@ -73,7 +73,7 @@ fn a_change_that_cuts_off_a_running_client_says_so_first() {
         "cluster.toml",
         "[[permissions]]\nprincipal = 'idle'\noperation = 'consume'\nprefix = 'flights'\n",
     );
-    let prune = format!("apply {} --prune permissions", path(&file));
+    let prune = format!("apply {} --prune permissions --allow-access-loss", path(&file));
     for change in [
         "acl remove billing consume --prefix flights",
         "acl add * read --topic flights --deny",
@@ -88,6 +88,9 @@ fn a_change_that_cuts_off_a_running_client_says_so_first() {
         );
         assert!(!warned.contains("\"idle\""), "{warned}");
     }
+    for change in ["acl remove billing consume --prefix flights", "acl add * read --topic flights --deny"] {
+        assert!(home.expect_failure(&words(change), 1).contains("--yes"), "{change}");
+    }
     for change in ["user revoke billing", "user delete billing"] {
         let warned = run(&home, &format!("{change} --dry-run"));
         assert!(warned.contains("warning: \"billing\" loses ") && warned.contains("127.0.0.1"), "{warned}");
@@ -100,7 +103,7 @@ fn a_change_that_cuts_off_a_running_client_says_so_first() {
     run(&home, "acl add billing member --group bill");
     let warned = run(&home, "acl add * read --all-groups --deny --dry-run");
     assert!(warned.contains("no longer join the groups that begin with \"bill\""), "{warned}");
-    run(&home, "acl add * read --topic flights-internal --deny");
+    run(&home, "acl add * read --topic flights-internal --deny --yes");
     let lifted = run(&home, "acl remove * read --topic flights-internal --deny");
     assert!(lifted.contains("\"idle\" can then read these existing topics: flights-internal"), "{lifted}");
     run(&home, "acl add idle describe --topic flights --deny");
@@ -139,7 +142,7 @@ fn the_status_warns_while_dead_letters_get_no_copies() {
     let status = || home.stdout(&words("cluster status"));
     assert!(!status().contains("no copies"), "{}", status());
 
-    run(&home, "acl remove tuner consume --topic jobs");
+    run(&home, "acl remove tuner consume --topic jobs --yes");
     let warned = status();
     assert!(warned.contains("group \"workers\" get no copies of the records of jobs"), "{warned}");
     let advice = warned.lines().find_map(|line| line.split_once("may read jobs: quire "));
@@ -263,7 +266,7 @@ fn a_restore_keeps_revocations_and_warns_of_a_new_name() {
     run(&home, "archive checkpoint");
 
     let restore = format!("archive restore {}", path(bucket.path()));
-    for flag in ["--dry-run", ""] {
+    for flag in ["--dry-run", "--yes"] {
         assert!(
             run(&home, format!("{restore} --topic salaries --as copy {flag}").trim())
                 .contains("\"ann\" gains access")
@@ -298,8 +301,10 @@ fn copied_permissions_come_with_their_revocations() {
     let config = standby
         .home
         .file("quire.toml", format!("[mirror.sources.old]\nbootstrap = ['{bootstrap}']\ntls = false\n"));
-    let (out, err) =
-        standby.home.output(&["mirror", "acls", "old", "--execute", "--config", path(&config)], 0);
+    let copy = format!("mirror acls old --execute --config {}", path(&config));
+    let refusal = standby.home.expect_failure(&words(&copy), 1);
+    assert!(refusal.contains("is left out") && refusal.contains("--yes"), "{refusal}");
+    let (out, err) = standby.home.output(&words(&format!("{copy} --yes")), 0);
     assert!(
         err.contains("cy is revoked in the source, but can log in here")
             && !out.contains("__consumer_offsets"),
@@ -310,4 +315,5 @@ fn copied_permissions_come_with_their_revocations() {
         ["reserved", "revoked"]
     );
     standby.home.output(&words("acl check cy consume --topic own"), 1);
+    standby.home.output(&words("acl check ann consume --topic own"), 1);
 }

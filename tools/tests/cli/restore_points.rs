@@ -93,15 +93,15 @@ fn without_a_restore_point_a_restore_and_a_forced_promotion_warn_of_torn_transac
     third.run("topic alter debits -c remote.storage.enable=true");
     third.await_output("consume debits", &numbered(0..3));
 
-    let plan = || {
+    let plan = |code| {
         third.run("archive checkpoint");
-        bucket.stdout(&restore(&bucket, &["--dry-run"]))
+        bucket.output(&restore(&bucket, &["--dry-run"]), code).0
     };
     let consequences = "transactions may be torn, and exactly-once jobs may repeat or skip records";
-    assert_contains(&plan(), &["\"debits\" was a mirror without a restore point", consequences]);
+    assert_contains(&plan(1), &["\"debits\" was a mirror without a restore point", consequences]);
     assert_contains(&third.output("mirror promote --all --force", 1).1, &[consequences, "--yes"]);
     assert_contains(&third.run("mirror promote --all --force --yes --json"), &[consequences]);
-    assert!(!plan().contains(consequences));
+    assert!(!plan(0).contains(consequences));
 }
 
 #[test]
@@ -164,7 +164,7 @@ fn a_restored_mirror_has_whole_transactions_and_the_offsets_that_belong_to_them(
     standby.await_output("consume debits", &numbered(0..3));
 
     // The standby gets only the debits of two transfers.
-    primary.run("acl add anonymous read --topic credits --deny");
+    primary.run("acl add anonymous read --topic credits --deny --yes");
     standby.await_output("mirror status credits", "lacks a permission");
     transfer(&primary, 3..5);
     standby.await_status("debits", "/0/copied_to", 10);
@@ -202,6 +202,7 @@ fn a_restored_mirror_aborts_the_transaction_that_was_open_at_its_point() {
 
     let bucket = Home::new();
     let mut standby = start_archiving(&bucket, Some(&primary));
+    standby.run("archive enable --per-topic");
     standby.run("mirror start old t");
     standby.await_status("t", "/0/copied_to", 3);
     standby.await_output("consume t", &numbered(0..2));

@@ -171,7 +171,8 @@ fn a_pause_gives_every_partition_an_offset_and_names_those_with_records() {
     dev.home.stdout(&words("topic trim orders --partition 1 --before 3 --yes"));
     dev.home.stdout(&words("group reset billing --topic orders --partition 0 --to 7"));
 
-    let (_, notes) = dev.home.output(&words("group pause billing"), 0);
+    assert!(dev.home.expect_failure(&words("group pause billing"), 1).contains("--yes"));
+    let (_, notes) = dev.home.output(&words("group pause billing --yes"), 0);
     assert!(notes.contains("no offset in partition 1 of orders"), "{notes}");
     assert_eq!(offsets(), json!([7, 3, 0, 0]));
 
@@ -203,7 +204,8 @@ fn a_topic_that_is_first_subscribed_during_a_pause_keeps_its_records_or_is_named
     block_until("the member has joined", || !describe()["members"][0].is_null());
     member.signal(Signal::STOP);
     fill("1");
-    let (_, notes) = dev.home.output(&words("group resume billing --timeout 1s"), 1);
+    assert!(dev.home.expect_failure(&words("group resume billing"), 1).contains("--yes"));
+    let (_, notes) = dev.home.output(&words("group resume billing --timeout 1s --yes"), 1);
 
     let group = describe();
     assert_eq!(json!([0, 1, 2].map(|index| &group["partitions"][index]["committed"])), json!([null, 0, 0]));
@@ -272,7 +274,7 @@ fn a_change_needs_the_permissions_of_a_reset() {
     dev.home.stdout(&words("acl add worker consume --topic orders"));
     dev.home.stdout(&words("acl add worker member --group billing"));
     assert_all_exit_with(4);
-    dev.home.stdout(&words("acl remove worker member --group billing"));
+    dev.home.stdout(&words("acl remove worker member --group billing --yes"));
     dev.home.stdout(&words("acl add worker join --group billing"));
     assert_all_exit_with(0);
 }

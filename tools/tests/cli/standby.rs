@@ -37,7 +37,7 @@ fn fail_with_one_topic_behind() -> (Site, Site) {
     block_until("the point is copied", || standby.run("consume debits") == numbered(0..3));
     assert_contains(&standby.run("mirror status"), &["a failover now would lose"]);
 
-    primary.run("acl add anonymous read --topic credits --deny");
+    primary.run("acl add anonymous read --topic credits --deny --yes");
     standby.await_output("mirror status credits", "lacks a permission");
     transfer(&primary, 3..5);
     primary.produce("t", 0..4);
@@ -153,12 +153,12 @@ fn a_failover_drops_the_transactions_of_a_topic_that_has_no_mirror_yet() {
     }
     transfer(&primary, 0..3);
     primary.run("topic delete credits --yes");
-    standby.run("mirror start old --all --follow");
+    standby.run("mirror start old --all");
     standby.run("mirror status --wait");
     standby.await_output("consume debits", &numbered(0..3));
 
     // Without the topic's settings, no round can create its mirror.
-    primary.run("acl add anonymous describe-configs --topic credits --deny");
+    primary.run("acl add anonymous describe-configs --topic credits --deny --yes");
     primary.run("topic create credits --partitions 1");
     transfer(&primary, 3..5);
     standby.await_status("debits", "/0/copied_to", 10);
@@ -221,7 +221,7 @@ fn a_forced_promotion_names_the_compacted_topics_that_are_behind() {
     let (primary, standby) = Site::pair();
     primary.run("topic create state --partitions 1 -c cleanup.policy=compact");
     primary.run("produce state value --key k");
-    primary.run("acl add anonymous read --topic state --deny");
+    primary.run("acl add anonymous read --topic state --deny --yes");
     standby.run("mirror start old --all");
     let (_, plan) = standby.output("mirror promote --all --force", 1);
     assert_contains(&plan, &["warning: state: a compacted topic that is behind lacks a key"]);
@@ -268,7 +268,7 @@ fn a_return_reports_the_lost_records_that_it_can_no_longer_save() {
     primary.resume();
     primary.produce("t", 4..7);
     primary.run("topic trim t --before end --yes");
-    let report = primary.run("mirror return old t --save lost --yes");
+    let (report, _) = primary.output("mirror return old t --save lost --yes", 1);
     assert_contains(&report, &["t: 3 offsets that old lacks could not be saved"]);
     assert!(!report.contains("no record was lost"), "{report}");
     standby.produce("t", 20..22);
@@ -320,13 +320,27 @@ fn a_share_group_loses_a_copied_setting_and_keeps_its_own() {
 }
 
 #[test]
+fn a_planned_promotion_leaves_no_hidden_group_behind_unless_that_is_accepted() {
+    let (primary, standby) = Site::pair();
+    primary.produce("t", 0..3);
+    primary.run("consume t --group job --no-follow");
+    primary.run("acl add anonymous describe --group job --deny");
+    standby.run("mirror start old t");
+
+    assert_contains(&standby.output("mirror promote t --yes", 1).1, &["hides groups", "--accept-loss"]);
+    standby.output("produce t early", 1);
+    assert_contains(&standby.output("mirror promote t --accept-loss", 0).1, &["hides groups"]);
+    standby.run("produce t new");
+}
+
+#[test]
 #[ignore = "slow; the gate runs it in cli-tests"]
 fn hidden_groups_missing_topics_and_other_settings_reach_the_status_and_the_forced_plan() {
     let (mut primary, standby) = Site::pair();
     primary.produce("t", 0..3);
     primary.run("consume t --group job --no-follow");
-    primary.run("acl add anonymous describe --group job --deny");
-    standby.run("mirror start old --all");
+    primary.run("acl add anonymous describe --group job --deny --yes");
+    standby.run("mirror start old --all --no-follow");
     standby.run("topic alter t --config retention.bytes=1GiB");
     primary.run("topic create late --partitions 1");
     for finding in ["lacks groups", "lacks topics", "has other settings"] {
@@ -365,7 +379,8 @@ fn an_archived_topic_returns_and_both_histories_can_be_restored() {
         site.run(&format!("consume {copy}"))
     };
 
-    assert_contains(&primary.run("mirror return old --all --save lost --yes"), &["debits: saved 2 records"]);
+    let (report, _) = primary.output("mirror return old --all --save lost --yes", 1);
+    assert_contains(&report, &["debits: saved 2 records", "t: 2 offsets that old lacks could not be saved"]);
     let restored = restore(&primary, "debits", "between");
     assert!([0..5, 0..3].map(numbered).contains(&restored), "{restored}");
     primary.broker = None;

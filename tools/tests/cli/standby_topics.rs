@@ -35,11 +35,25 @@ fn fail_over(primary: &mut Site, standby: &Site) {
 }
 
 #[test]
+fn a_prefix_includes_later_topics_unless_that_is_turned_off() {
+    let (primary, standby) = Site::pair();
+    assert_contains(&standby.output("mirror start old --prefix typo", 1).1, &["has no topic"]);
+    create(&primary, "fixed", "old");
+    standby.run("mirror start old --prefix f --no-follow");
+    standby.run("mirror start old --prefix t");
+
+    create(&primary, "fresh", "new");
+    create(&primary, "tips", "new");
+    standby.await_output("consume tips", "new");
+    assert!(has_topic(&standby, "fixed") && !has_topic(&standby, "fresh"));
+}
+
+#[test]
 #[ignore = "slow; the gate runs it in cli-tests"]
 fn a_standby_follows_replacements_and_undeletions_but_no_lost_permission() {
-    let (primary, standby) = start_pair(&["replaced", "hidden", "guarded"], "--all --follow");
+    let (primary, standby) = start_pair(&["replaced", "hidden", "guarded"], "--all");
     primary.run("topic alter guarded --config deletion.protection.enable=true");
-    primary.run("acl add anonymous describe --topic hidden --deny");
+    primary.run("acl add anonymous describe --topic hidden --deny --yes");
     primary.run("topic delete replaced --yes");
     create(&primary, "replaced", "new");
     standby.await_output("consume replaced", "new");
@@ -64,7 +78,7 @@ fn a_standby_follows_replacements_and_undeletions_but_no_lost_permission() {
 fn hidden_topics_reach_the_start_the_status_and_both_promotions() {
     let (primary, standby) = Site::pair();
     create(&primary, "secret", "old");
-    primary.run("acl add anonymous describe --topic secret --deny");
+    primary.run("acl add anonymous describe --topic secret --deny --yes");
     assert!(!standby.run("mirror start old --prefix t").contains("hide"));
 
     let warning = "\"old\" hides selected topics";
@@ -72,10 +86,11 @@ fn hidden_topics_reach_the_start_the_status_and_both_promotions() {
     standby.await_output("cluster status", "lacks hidden topics");
     assert_contains(&standby.run("mirror status"), &[warning]);
     assert_contains(&standby.output("mirror promote --all --force", 1).1, &[warning]);
-    assert_contains(&standby.output("mirror promote --all", 0).1, &[warning]);
+    assert_contains(&standby.output("mirror promote --all", 1).1, &[warning, "--accept-loss"]);
+    assert_contains(&standby.output("mirror promote --all --accept-loss", 0).1, &[warning]);
 
     create(&primary, "sales", "old");
-    primary.run("acl remove anonymous consume");
+    primary.run("acl remove anonymous consume --yes");
     primary.run("acl add anonymous consume --topic sales");
     primary.run("acl add anonymous describe-configs --topic sales");
     assert_contains(&standby.run("mirror start old --prefix s"), &["may hide selected topics"]);
@@ -84,7 +99,7 @@ fn hidden_topics_reach_the_start_the_status_and_both_promotions() {
 #[test]
 #[ignore = "slow; the gate runs it in cli-tests"]
 fn a_purge_names_the_standby_which_can_still_undelete_the_topic() {
-    let (primary, mut standby) = start_pair(&["customers"], "--all --follow");
+    let (primary, mut standby) = start_pair(&["customers"], "--all");
     standby.broker = None;
     let (report, notes) = primary.output("topic delete customers t --purge --yes", 0);
     assert_contains(&(report + &notes), &["the standby cluster", "quire topic delete customers --purge"]);
@@ -107,7 +122,7 @@ fn a_purge_names_the_standby_which_can_still_undelete_the_topic() {
 #[test]
 #[ignore = "slow; the gate runs it in cli-tests"]
 fn a_return_takes_the_selection_over() {
-    let (mut primary, standby) = start_pair(&["replaced", "deleted"], "--all --follow");
+    let (mut primary, standby) = start_pair(&["replaced", "deleted"], "--all");
     fail_over(&mut primary, &standby);
     standby.run("topic delete replaced deleted --yes");
     create(&standby, "replaced", "new");
@@ -127,9 +142,12 @@ fn a_return_takes_the_selection_over() {
 #[test]
 #[ignore = "slow; the gate runs it in cli-tests"]
 fn a_purged_topic_and_a_deleted_group_stay_deleted_after_the_failback() {
-    let (mut primary, standby) = start_pair(&["orders", "customers"], "--all --follow");
+    let (mut primary, standby) = start_pair(&["orders", "customers"], "--all");
     for group in ["search", "billing"] {
         primary.run(&format!("consume orders --group {group} -n 1"));
+    }
+    for site in [&primary, &standby] {
+        site.run("acl add anonymous describe-configs --all-groups");
     }
     primary.run("group reset workers --share --topic orders --to beginning");
     primary.run("consume orders --share-group workers -n 1");
@@ -155,7 +173,7 @@ fn a_purged_topic_and_a_deleted_group_stay_deleted_after_the_failback() {
 #[test]
 #[ignore = "slow; the gate runs it in cli-tests"]
 fn the_purge_of_a_trial_promotion_does_not_delete_the_topic_at_a_return() {
-    let (mut primary, standby) = start_pair(&["orders"], "--all --follow");
+    let (mut primary, standby) = start_pair(&["orders"], "--all");
     standby.run("mirror promote orders --force --yes");
     standby.run("topic delete orders --purge --yes");
     fail_over(&mut primary, &standby);
@@ -168,7 +186,7 @@ fn the_purge_of_a_trial_promotion_does_not_delete_the_topic_at_a_return() {
 #[test]
 #[ignore = "slow; the gate runs it in cli-tests"]
 fn overlapping_returns_delete_each_topic_once() {
-    let (mut primary, standby) = start_pair(&["a", "b", "c", "replaced"], "--all --follow");
+    let (mut primary, standby) = start_pair(&["a", "b", "c", "replaced"], "--all");
     fail_over(&mut primary, &standby);
     standby.run("topic delete a b c replaced --yes");
     create(&standby, "replaced", "new");
@@ -192,7 +210,7 @@ fn overlapping_returns_delete_each_topic_once() {
 #[test]
 #[ignore = "slow; the gate runs it in cli-tests"]
 fn a_topic_that_the_standby_has_trimmed_returns_without_a_halt() {
-    let (mut primary, standby) = start_pair(&["orders"], "--all");
+    let (mut primary, standby) = start_pair(&["orders"], "--all --no-follow");
     fail_over(&mut primary, &standby);
     primary.run("produce orders lost");
     standby.produce("orders", 1..5);
@@ -207,7 +225,7 @@ fn a_topic_that_the_standby_has_trimmed_returns_without_a_halt() {
 #[test]
 #[ignore = "slow; the gate runs it in cli-tests"]
 fn a_failback_refuses_to_leave_topics_behind_or_stale() {
-    let (mut primary, standby) = start_pair(&["guarded", "purged", "replaced"], "--all");
+    let (mut primary, standby) = start_pair(&["guarded", "purged", "replaced"], "--all --no-follow");
     fail_over(&mut primary, &standby);
     primary.run("topic alter guarded --config deletion.protection.enable=true");
     standby.run("topic delete replaced purged --purge --yes");
@@ -228,7 +246,7 @@ fn a_failback_refuses_to_leave_topics_behind_or_stale() {
 #[test]
 #[ignore = "slow; the gate runs it in cli-tests"]
 fn the_purge_of_a_returned_topic_does_not_advise_erasing_its_source() {
-    let (mut primary, standby) = start_pair(&["orders"], "--all");
+    let (mut primary, standby) = start_pair(&["orders"], "--all --no-follow");
     fail_over(&mut primary, &standby);
     primary.run("mirror return old --all --save lost --yes");
 
@@ -240,7 +258,7 @@ fn the_purge_of_a_returned_topic_does_not_advise_erasing_its_source() {
 #[test]
 #[ignore = "slow; the gate runs it in cli-tests"]
 fn a_purge_names_the_standbys_user_only_to_administrators() {
-    let (primary, _standby) = start_pair(&["orders"], "--all");
+    let (primary, _standby) = start_pair(&["orders"], "--all --no-follow");
     primary.run("user create ann --may manage:orders --out ann.toml");
     for (arguments, is_named) in [("orders --profile ./ann.toml", false), ("t", true)] {
         let (report, notes) = primary.output(&format!("topic delete {arguments} --purge --yes"), 0);
@@ -253,7 +271,7 @@ fn a_purge_names_the_standbys_user_only_to_administrators() {
 #[test]
 #[ignore = "slow; the gate runs it in cli-tests"]
 fn a_promoted_topic_stays_deleted_while_others_are_followed() {
-    let (primary, standby) = start_pair(&["moved"], "--all --follow");
+    let (primary, standby) = start_pair(&["moved"], "--all");
     standby.run("mirror promote moved");
     standby.run("topic delete moved --yes");
 

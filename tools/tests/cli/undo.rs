@@ -61,7 +61,9 @@ fn a_deletion_names_the_consumers_that_keep_their_positions() {
     });
 
     let preview = read_all(Browser::sign_in(&dev).send("POST", "/changes/delete-topic", "topic=t"));
-    for text in [preview, dev.home.output(&words("topic delete t"), 0).1] {
+    let refusal = dev.home.expect_failure(&words("topic delete t"), 1);
+    assert!(refusal.contains("--yes"), "{refusal}");
+    for text in [preview, refusal, dev.home.output(&words("topic delete t --yes"), 0).1] {
         assert!(text.contains("assign their own partitions keep their positions"), "{text}");
         assert!(text.contains("group sink cannot be moved") && !text.contains("group plain"), "{text}");
     }
@@ -231,7 +233,8 @@ fn a_lower_retention_names_the_records_that_it_deletes_and_asks_at_a_terminal() 
     terminal.press(b"n\n");
     assert_eq!(terminal.wait_for_exit(), Some(1));
     assert!(dev.home.stdout(&words("topic describe t")).contains("retention 1d"));
-    let warning = dev.home.output(&words("topic alter t --config retention.ms=7"), 0).1;
+    assert!(dev.home.expect_failure(&words("topic alter t --config retention.ms=7"), 1).contains("--yes"));
+    let warning = dev.home.output(&words("topic alter t --config retention.ms=7 --yes"), 0).1;
     assert!(warning.contains("deletes about 12 records of t; group g has not read 8 of them"), "{warning}");
 }
 
@@ -504,13 +507,13 @@ fn a_restore_warns_of_expired_records_and_a_change_of_losing_the_restore_points(
     let dev = start(&bucket);
     let home = &dev.home;
     fill(&dev);
-    home.stdout(&words("topic alter t --config retention.ms=1"));
+    home.stdout(&words("topic alter t --config retention.ms=1 --yes"));
     let point = checkpoint(&dev);
     home.stdout(&words("topic delete t"));
     let report = home.stdout(&restore(&bucket, &["--topic", "t", "--at", &point]));
     assert!(report.contains("--topic t --as NAME keeps a copy"), "{report}");
     let turn_off =
-        "topic alter t --config remote.storage.enable=false --config remote.log.delete.on.disable=true";
+        "topic alter t --config remote.storage.enable=false --config remote.log.delete.on.disable=true --yes";
     let (_, warning) = home.output(&words(turn_off), 0);
     assert!(warning.contains("also from all restore points"), "{warning}");
 }

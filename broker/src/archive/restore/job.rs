@@ -9,7 +9,7 @@ use quire_archive::catalog::{Catalog, CatalogTopic};
 use quire_archive::erased::drop_erased;
 use quire_archive::group_rewind::rewind_groups;
 use quire_archive::lost_users::{RestoredUser, add_later_revocations, list_lost_users};
-use quire_archive::restore::{PartitionPlan, list_warnings};
+use quire_archive::restore::{PartitionPlan, list_losses, list_warnings};
 use quire_archive::salvage::skip_damage;
 use quire_archive::select::find_whole_point;
 use quire_archive::{ArchiveError, names};
@@ -302,6 +302,7 @@ impl RestoreJob {
         let mut report = RestoreReport {
             cluster_id: catalog.cluster_id.to_string(),
             warnings: self.warnings.clone(),
+            has_losses: !list_losses(catalog).is_empty(),
             ..RestoreReport::default()
         };
         let age_ms = self.archive.clock.now().timestamp.0.saturating_sub(catalog.time.0);

@@ -71,6 +71,8 @@ pub(crate) struct RestoreReport {
     pub(crate) groups: u64,
     pub(crate) aborted_transactions: u64,
     pub(crate) warnings: Vec<Sentence>,
+    /// Whether a warning reports lost, skipped or repeated records.
+    pub(crate) has_losses: bool,
     /// One for each topic that is not restored.
     pub(crate) errors: Vec<Sentence>,
 }

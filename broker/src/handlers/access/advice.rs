@@ -21,7 +21,6 @@ pub(in crate::handlers) fn explain(
     let principal = requester.principal;
     let advice = match found {
         Authorization::Administrator => "the built-in administrator may do everything".into(),
-        Authorization::Public => "every client may do that unless an entry denies it".into(),
         Authorization::Allowed(entry) => {
             sentence!("granted by: {}", command!("acl add").flags(&arguments_of(entry)))
         }

@@ -157,18 +157,6 @@ pub(super) fn authorize_in(
         .inspect_err(|_| record_refusal(caller, operation, resource))
 }
 
-/// Like [`authorize`], but also needs a permission where every client has the operation by default.
-pub(super) fn require_grant(caller: &Caller, operation: Operation, resource: Resource) -> Result<()> {
-    let image = caller.image();
-    let requester = caller.requester();
-    if matches!(image.acls().authorize(requester, operation, resource), Authorization::Public) {
-        let advice = explain(&image, requester, operation, resource, Authorization::NotGranted);
-        record_refusal(caller, operation, resource);
-        return Err(refusal(requester, &describe_operation(operation, resource), &advice));
-    }
-    authorize_in(caller, &image, operation, resource)
-}
-
 pub(super) fn is_allowed(
     image: &Image,
     requester: Requester,

@@ -155,6 +155,13 @@ impl Previewer<'_> {
                     self.preview.notes.push(sentence!(
                         "the new user gets the permissions that already have the name {name:?}: {list}"
                     ));
+                    // The service that has these permissions need not be connected now.
+                    if self.caller.context.settings.tls.external.client_authorities.is_some() {
+                        self.preview.warnings.push(sentence!(
+                            "outside certificates with the name {name:?} are refused once a user has that name; \
+                             a service with such a certificate needs only permissions, and no user"
+                        ));
+                    }
                 }
             }
             UserAction::AddCredential | UserAction::ReplacePassword | UserAction::EndOldPassword => {

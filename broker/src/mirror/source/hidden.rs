@@ -2,32 +2,45 @@
 
 use std::collections::BTreeSet;
 
+use quire_protocol::TopicId;
 use quire_protocol::acl::Operation;
 use quire_protocol::sync::lock;
 
+use super::standby::PointResponse;
 use super::{ResponseError, Source, SourceError, SourceGroup, SourceMetadata};
 
 /// A topic and a group that do not exist. A source refuses to describe them unless the user may describe any name.
 pub const PROBE_NAME: &str = "0-quire-mirror-check";
 
-/// Whether selected topics are hidden from the source's user.
+/// Whether selected topics, or groups that read them, are hidden from the source's user.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum HiddenTopics {
+pub(crate) enum Hidden {
     None,
     Possible,
     Certain,
 }
 
-impl HiddenTopics {
-    pub(crate) fn warning(self, source: &str) -> Option<String> {
-        let verb = match self {
-            HiddenTopics::None => return None,
-            HiddenTopics::Possible => "may hide",
-            HiddenTopics::Certain => "hides",
-        };
+impl Hidden {
+    pub(crate) fn topics_warning(self, source: &str) -> Option<String> {
+        let verb = self.verb()?;
         Some(format!(
             "\"{source}\" {verb} selected topics, and they are not mirrored: allow its user to describe and read them"
         ))
+    }
+
+    pub(crate) fn groups_warning(self, source: &str) -> Option<String> {
+        let verb = self.verb()?;
+        Some(format!(
+            "\"{source}\" {verb} groups that read the mirrored topics, and they get no offsets here: allow its user to describe all groups"
+        ))
+    }
+
+    fn verb(self) -> Option<&'static str> {
+        match self {
+            Hidden::None => None,
+            Hidden::Possible => Some("may hide"),
+            Hidden::Certain => Some("hides"),
+        }
     }
 }
 
@@ -38,12 +51,12 @@ impl Source {
         &self,
         reported: Option<bool>,
         prefixes: &BTreeSet<&str>,
-    ) -> Result<HiddenTopics, SourceError> {
+    ) -> Result<Hidden, SourceError> {
         if reported == Some(false) || prefixes.is_empty() {
-            return Ok(HiddenTopics::None);
+            return Ok(Hidden::None);
         }
         if reported == Some(true) && prefixes.contains("") {
-            return Ok(HiddenTopics::Certain);
+            return Ok(Hidden::Certain);
         }
 
         let probes = Vec::from_iter(prefixes.iter().map(|prefix| format!("{prefix}{PROBE_NAME}")));
@@ -52,7 +65,24 @@ impl Source {
             .topics
             .values()
             .any(|topic| topic.error == ResponseError::TopicAuthorizationFailed.code());
-        Ok(if is_refused { HiddenTopics::Possible } else { HiddenTopics::None })
+        Ok(if is_refused { Hidden::Possible } else { Hidden::None })
+    }
+
+    /// Checks the groups that have offsets in these topics. A Quire source reports that with a restore point, and others are probed.
+    pub(crate) async fn hidden_groups(&self, topics: &[TopicId]) -> Result<Hidden, SourceError> {
+        let reported = match self.restore_point(topics).await {
+            Ok(PointResponse { has_hidden_groups: Some(false), point, .. }) => {
+                // A point has no groups of the topics that it lacks.
+                (point.missing.is_empty() && point.mirrors.is_empty() && !topics.is_empty()).then_some(false)
+            }
+            Ok(response) => response.has_hidden_groups,
+            Err(_) => self.has_hidden_groups().filter(|has_hidden| *has_hidden),
+        };
+        Ok(match reported {
+            Some(true) => Hidden::Certain,
+            None if self.hides_groups(&self.metadata(Some(&[])).await?).await => Hidden::Possible,
+            _ => Hidden::None,
+        })
     }
 
     /// Without Describe on the cluster, ListGroups omits the groups that the user may not describe, and reports no error.

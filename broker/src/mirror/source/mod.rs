@@ -40,7 +40,7 @@ pub use describe::{SourceAcl, SourceQuota, SourceTopicSettings};
 pub use error::{SourceError, explain};
 pub use fetch::{FetchLimits, FetchResult, Fetched};
 pub use groups::{GroupOffset, SourceGroup, SourceGroups};
-pub(crate) use hidden::HiddenTopics;
+pub(crate) use hidden::Hidden;
 pub use hidden::PROBE_NAME;
 pub use metadata::{SourceLeader, SourceMetadata, SourcePartition, SourceTopic};
 pub use offsets::OffsetSpec;

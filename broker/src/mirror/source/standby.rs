@@ -21,6 +21,8 @@ pub(crate) struct PointResponse {
     pub(crate) point: SourcePoint,
     /// The topics in its links that were not requested.
     pub(crate) linked_topics: BTreeMap<String, TopicId>,
+    /// Whether hidden groups have offsets in its topics; `None` if the source does not say.
+    pub(crate) has_hidden_groups: Option<bool>,
     /// The point's encoded size.
     pub(crate) bytes: usize,
 }
@@ -37,7 +39,12 @@ impl Source {
         point.missing.values_mut().for_each(|why| *why = printable(why));
         let linked = response.linked_topics.iter();
         let linked = linked.filter_map(|(name, id)| Some((printable(name), TopicId::from_slice(id)?)));
-        Ok(PointResponse { point, linked_topics: linked.collect_map(), bytes })
+        Ok(PointResponse {
+            point,
+            linked_topics: linked.collect_map(),
+            has_hidden_groups: response.has_hidden_groups,
+            bytes,
+        })
     }
 
     /// Reports the topics that this cluster copies to the source. Returns the source's cluster id and report; `None` from Kafka.

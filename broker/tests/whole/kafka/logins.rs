@@ -349,6 +349,28 @@ async fn each_scram_credential_is_set_and_deleted_by_itself() -> Result<()> {
 }
 
 #[tokio::test]
+async fn a_rotated_password_ends_with_either_of_its_credentials() -> Result<()> {
+    let broker = start("sasl_tls").await?;
+    let log_in = async |bits, password| -> Result<i16> {
+        Ok(connect_tls(&broker).await?.log_in_scram(1, bits, ("audit", password), "").await?.0)
+    };
+    let mut admin = connect_tls(&broker).await?;
+    admin.log_in_scram(1, 256, ("admin", "pencil"), "").await?;
+    assert_eq!(admin.alter_credential(2, Some("first")).await?, 0);
+    let change = Change::RotatePassword(PasswordRotation { password: "leaked".into(), keep_old_ms: 1000 });
+    let request = ChangeUserRequest { name: "audit".into(), change: Some(change) };
+    send_admin_request(&broker, request::Body::ChangePrincipal(request)).await?;
+    assert_eq!(log_in(256, "leaked").await?, 0);
+
+    assert_eq!(admin.alter_credential(2, Some("new")).await?, 0);
+    assert_eq!(
+        [log_in(256, "leaked").await?, log_in(512, "leaked").await?, log_in(512, "new").await?],
+        [58, 58, 0]
+    );
+    Ok(())
+}
+
+#[tokio::test]
 async fn an_old_password_and_its_connections_last_until_the_stated_time() -> Result<()> {
     let broker = start("sasl_plaintext").await?;
     let rotate = async |keep_old_ms| {

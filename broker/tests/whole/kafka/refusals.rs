@@ -151,6 +151,21 @@ async fn a_consumer_group_is_described_with_the_permission_for_its_assigned_topi
 }
 
 #[tokio::test]
+async fn the_settings_of_brokers_need_a_permission_on_the_cluster() -> Result<()> {
+    let setup = Setup::start().await?;
+    let mut client = Client::connect(&setup.broker).await?;
+    let requests = ["", "1"].map(|broker| super::configs::describe_request((4, broker)));
+    for request in &requests {
+        assert_eq!(client.call(4, request).await?.results[0].error_code, 31);
+    }
+    setup.change(&entry(DescribeConfigs, Cluster, AclBinding::CLUSTER_NAME), false).await?;
+    for request in &requests {
+        assert_eq!(client.call(4, request).await?.results[0].error_code, 0);
+    }
+    Ok(())
+}
+
+#[tokio::test]
 async fn a_request_about_the_cluster_needs_no_permission_on_topics() -> Result<()> {
     let setup = Setup::start().await?;
     let mut client = Client::connect(&setup.broker).await?;

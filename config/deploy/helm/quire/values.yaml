@@ -123,9 +123,12 @@ groups: []
 # runtimeClassName, hostAliases and dnsConfig, and does not inherit those of the brokers.
 apply:
   # Deletes what is not declared, of these kinds: permissions, quotas, settings, users, topics.
+  # A declared user always loses the grants that are not declared.
   prune: []
   # Needed to delete a topic, lower its retention or change its cleanup policy.
   allowDataLoss: false
+  # Needed to take a permission or a password from a client that is connected.
+  allowAccessLoss: false
   # Only logs the difference.
   dryRun: false
   # How long each step waits for the brokers.

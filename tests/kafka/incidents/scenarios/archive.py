@@ -17,7 +17,7 @@ RECORD = "x" * 70_000
 
 def found_with_archive(site: Site, *settings: str) -> None:
     site.found_standalone(QUIRE_ARCHIVE_URL=str(site.bucket))
-    site("archive", "enable", "--yes")
+    site("archive", "enable", "--per-topic", "--yes")
     options = [f"--config={setting}" for setting in ("remote.storage.enable=true", "archive.interval.ms=1000", *settings)]
     for topic in ("orders", "other"):
         site("topic", "create", topic, "--partitions", 1, *options)

@@ -39,7 +39,7 @@ def flipped_bits(site: Site, operator: Operator) -> None:
         file.write_bytes(file.read_bytes().replace(b"second", b"secomd"))
 
     site.boot(*HOSTS)
-    operator.pastes(operator.sees("records-damaged", alert="QuireRecordsUnreadable"), "quire topic elect")
+    operator.pastes(operator.sees("records-damaged", alert="QuireRecordsUnreadable"), "quire topic elect", "--yes")
     operator.sees("unclean-election")
     assert site("consume", "orders", "--no-follow").split() == ["first", "third"]
 

@@ -14,7 +14,7 @@ def mirror_and_source(site: Site, operator: Operator) -> None:
     site.on(2, "produce", "orders", "paid")
     site.variables[1] |= {"QUIRE_MIRROR_SOURCES_OLD_BOOTSTRAP": f"{address(2)}:9092", "QUIRE_MIRROR_SOURCES_OLD_TLS": "false"}
     site.found_standalone()
-    site("mirror", "start", "old", "--all")
+    site("mirror", "start", "old", "--all", "--no-follow")
 
     site.on(2, "topic", "create", "refunds", "--partitions", 1)
     assert "quire mirror status" in operator.sees("mirror-failing", 180, alert="QuireMirrorIncomplete")

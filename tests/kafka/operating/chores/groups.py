@@ -43,8 +43,8 @@ def pause_group(topic: Topic, group: Group, interrupt_after: float | None) -> No
     if not before["partitions"]:
         return
     if interrupt_after is not None:
-        topic.terminal.interrupt(interrupt_after, "group", "pause", group.name)
-    topic.terminal.must("group", "pause", group.name)
+        topic.terminal.interrupt(interrupt_after, "group", "pause", group.name, "--yes")
+    topic.terminal.must("group", "pause", group.name, "--yes")
 
     ends = {}
     if group.is_consuming and not topic.ledger.is_deleted:
@@ -57,7 +57,7 @@ def pause_group(topic: Topic, group: Group, interrupt_after: float | None) -> No
 def resume_group(topic: Topic, group: Group) -> None:
     if group.progress.is_paused:
         group.progress.resume()
-        topic.terminal.must("group", "resume", group.name)
+        topic.terminal.must("group", "resume", group.name, "--yes")
 
 
 def reset(topic: Topic, random: Random) -> Iterator[None]:
@@ -75,9 +75,9 @@ def reset(topic: Topic, random: Random) -> Iterator[None]:
         if manner == "forgetful":
             paste_advice(topic, group, reset_group(topic, group, *target))
         elif manner == "interrupted":
-            topic.terminal.interrupt(seconds, "group", "reset", group.name, *target, "--live")
+            topic.terminal.interrupt(seconds, "group", "reset", group.name, *target, "--live", "--yes")
         for _ in range(2 if manner == "repeated" else 1):
-            results.append(reset_group(topic, group, *target, "--live", may_be_refused=False))
+            results.append(reset_group(topic, group, *target, "--live", "--yes", may_be_refused=False))
         # The interrupted reset may have been written after the second one had read the offsets.
         if manner == "interrupted":
             group.progress.undoable = dict.fromkeys(group.progress.undoable, 0)
@@ -120,7 +120,7 @@ def undo_in_parts(topic: Topic, group: Group) -> None:
 
 def undo(topic: Topic, group: Group, expected: dict[int, int], *options: str) -> Result:
     """An undo returns to where the group was. Only a reset that may have moved nothing excuses a refusal."""
-    result = reset_group(topic, group, "--undo", "--live", *options)
+    result = reset_group(topic, group, "--undo", "--live", "--yes", *options)
     # After an unknown outcome, the second attempt can take back the first.
     if not result.is_retry:
         reached = {row["partition"]: row["to"] for row in result.rows if row.get("topic") == topic.name and row["to"] is not None}
@@ -176,12 +176,12 @@ def cancel_reset(topic: Topic, group: Group) -> None:
         # A reset that moves nothing does not count for an undo.
         if all(offset <= topic.ledger.log_starts.get(partition, 0) for partition, offset in before.items()):
             return
-        command = ("group", "reset", group.name, "--topic", topic.name, "--to", "beginning", "--live")
+        command = ("group", "reset", group.name, "--topic", topic.name, "--to", "beginning", "--live", "--yes")
         mistake = topic.terminal.run(*command, interrupt_if=is_under_way)
         timer.start()
         began = time.monotonic()
         is_known = mistake.code in (0, *INTERRUPTED)
-        result = topic.terminal.run("group", "reset", group.name, "--undo", "--live", "--json") if is_known else mistake
+        result = topic.terminal.run("group", "reset", group.name, "--undo", "--live", "--yes", "--json") if is_known else mistake
     finally:
         timer.cancel()
         release(group)
@@ -190,7 +190,7 @@ def cancel_reset(topic: Topic, group: Group) -> None:
     group.progress.undoable.clear()
     if result.code != 0:
         assert result.is_temporary, f"{group.name} cannot undo its interrupted reset: {result}"
-        topic.terminal.must("group", "resume", group.name)
+        topic.terminal.must("group", "resume", group.name, "--yes")
         group.progress.forget_commits()
         return
 

@@ -82,7 +82,7 @@ class Benchmark:
         mib = 2 * self.options.mib
         with self.broker("produce") as quire:
             if topic:
-                quire("archive", "enable", "--yes")
+                quire("archive", "enable", "--per-topic", "--yes")
             figures = {}
             for label, load in (
                 (f"{self.options.rate:,} records/s", self.steady(self.options.rate)),
@@ -110,7 +110,7 @@ class Benchmark:
         lines = self.folder / "lines"
         line = random.Random(1).randbytes(RECORD_BYTES // 2).hex() + "\n"
         with self.broker(prefix) as quire:
-            quire("archive", "enable", "--yes")
+            quire("archive", "enable", "--per-topic", "--yes")
             for topic, partitions in (("history", PARTITIONS), ("wide", READERS)):
                 quire("topic", "create", topic, "--partitions", partitions, *ARCHIVED)
                 lines.write_text(line * self.records(partitions, scale))

@@ -11,8 +11,9 @@ use super::change::{Change, Request};
 use crate::acl::spelling;
 use crate::user::password;
 
-/// Fails if a new permission names a certificate's subject, which no client of this cluster can have as its principal.
-pub(super) async fn print(client: &Client, plan: &[Change], args: &ApplyArgs) -> Result<(), Failure> {
+/// Returns whether a client would lose access. Fails if a new permission names a certificate's subject, which no client of this cluster
+/// can have as its principal.
+pub(super) async fn print(client: &Client, plan: &[Change], args: &ApplyArgs) -> Result<bool, Failure> {
     let mut changes = AccessChanges::default();
     for Change { request, name, .. } in plan {
         match request {
@@ -33,7 +34,7 @@ pub(super) async fn print(client: &Client, plan: &[Change], args: &ApplyArgs) ->
         [&changes.added, &changes.removed].iter().map(|list| list.acls.len() + list.bindings.len()).sum();
     let count = permissions + changes.users.len();
     if count == 0 {
-        return Ok(());
+        return Ok(false);
     }
     if count > limits::ACCESS_ITEMS_AT_ONCE {
         output::note(
@@ -41,10 +42,11 @@ pub(super) async fn print(client: &Client, plan: &[Change], args: &ApplyArgs) ->
         );
         changes = AccessChanges::default();
     }
-    if access_preview::print(client, changes, args.dry_run).await.has_mapping_rules {
-        return Ok(());
+    let preview = access_preview::print(client, changes, args.dry_run).await;
+    if !preview.has_mapping_rules {
+        let mut added =
+            plan.iter().filter(|change| matches!(change.request, Request::AddRole(_) | Request::AddEntry(_)));
+        added.try_for_each(|change| spelling::check_plain_name(&change.name))?;
     }
-    let mut added =
-        plan.iter().filter(|change| matches!(change.request, Request::AddRole(_) | Request::AddEntry(_)));
-    added.try_for_each(|change| spelling::check_plain_name(&change.name))
+    Ok(!preview.warnings.is_empty())
 }

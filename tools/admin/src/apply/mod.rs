@@ -48,6 +48,7 @@ const UNCHANGED: &str = "nothing was changed";
 #[command(after_help = "\
 The whole file is checked before the first change, and a second run changes nothing. The keys are the flags of 'topic create',
 'user create', 'acl add' and 'quota set'. A group has a name and a config, as a topic has.
+A declared user, and every principal that the file grants something, loses the grants that the file lacks.
 
 Examples:
   quire apply cluster.toml --dry-run
@@ -75,6 +76,9 @@ pub struct ApplyArgs {
     /// Allow deleting topics, lowering their retention or replicas, and adding a cleanup policy
     #[arg(long)]
     allow_data_loss: bool,
+    /// Allow cutting off connected clients, and creating a user whose name an outside certificate may have
+    #[arg(long)]
+    allow_access_loss: bool,
     /// Keep each replaced password valid for this long, up to 90 days [default: it ends at once]
     #[arg(long, value_name = "TIME", value_parser = time::parse_duration)]
     keep_old_password: Option<Duration>,
@@ -146,15 +150,20 @@ impl Run<'_> {
         if !problems.is_empty() {
             return Err(RunError { failure: refuse(Exit::Failed, self.document, problems), is_temporary });
         }
+        let mut cuts_off_clients = false;
         if !self.has_sent_changes {
             plan.warnings.iter().for_each(|warning| output::note(&format!("warning: {warning}")));
-            effects::print(client, &plan.changes, args).await?;
+            cuts_off_clients = effects::print(client, &plan.changes, args).await?;
         }
         if args.dry_run {
             plan.changes.iter().for_each(|change| self.report(change));
         }
         if !args.allow_data_loss {
             check_no_loss(&plan.changes)?;
+        }
+        if cuts_off_clients && !args.allow_access_loss {
+            let what = "clients would lose access, as the warnings say; to agree, add --allow-access-loss";
+            return Err(Failure::failed(what).into());
         }
         if args.dry_run {
             return Ok(());

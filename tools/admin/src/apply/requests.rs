@@ -58,19 +58,15 @@ pub(super) async fn read_state(
             .map(|topic| (topic.name.clone(), topic))
             .collect_map();
     }
-    let has_permissions = declared.principals().next().is_some();
-    if has_permissions || prune.contains(&Prune::Permissions) {
+    let has_principals = declared.principals().next().is_some() || !declared.users.is_empty();
+    if has_principals || prune.contains(&Prune::Permissions) {
         state.permissions = admin.list_permissions().await?;
     }
     if !declared.quotas.is_empty() || prune.contains(&Prune::Quotas) {
         state.quotas =
             admin.list_quotas().await?.into_iter().map(|entry| (entry.entity, entry.values)).collect_map();
     }
-    if has_permissions
-        || !declared.quotas.is_empty()
-        || !declared.users.is_empty()
-        || prune.contains(&Prune::Users)
-    {
+    if has_principals || !declared.quotas.is_empty() || prune.contains(&Prune::Users) {
         state.users = read_users(client, declared).await?;
     }
     let groups = stream::iter(&declared.groups).map(|(name, wanted)| read_group(client, name, wanted));

@@ -11,6 +11,7 @@ use quire_command::output::{self, Palette, counted};
 use quire_command::time;
 use serde_json::json;
 
+use super::enable::find_omitted_topics;
 use crate::waiting::Waiting;
 
 /// How long to wait for the checkpoint.
@@ -18,6 +19,7 @@ use crate::waiting::Waiting;
 #[command(after_help = "\
 The cluster also stores a restore point in every archive.interval.ms. 'quire archive points' lists them.
 Transactions that are open in archived topics must end first.
+Exits with 1 if a topic is not archived, unless its setting or the cluster's default is remote.storage.enable=false.
 
 Examples:
   quire archive checkpoint
@@ -53,7 +55,7 @@ pub(super) async fn run(client: &Client, args: &CheckpointArgs) -> Result<Exit, 
             "open_transactions": stored.open_transactions,
             "unarchived_topics": stored.unarchived_topics,
         }))?;
-        return Ok(Exit::Done);
+        return check_complete(client, stored.unarchived_topics).await;
     }
     output::print(&format!(
         "stored the checkpoint of {}: {}, {}, {}\n",
@@ -73,5 +75,18 @@ pub(super) async fn run(client: &Client, args: &CheckpointArgs) -> Result<Exit, 
             (Palette::stderr().warning("warning:"), counted(stored.unarchived_topics.into(), "topic"));
         output::note(&format!("{warning} a restore would lack {topics} without remote.storage.enable"));
     }
-    Ok(Exit::Done)
+    check_complete(client, stored.unarchived_topics).await
+}
+
+/// Fails if the checkpoint lacks a topic that nobody has chosen to leave out.
+async fn check_complete(client: &Client, unarchived_topics: u32) -> Result<Exit, Failure> {
+    if unarchived_topics == 0 {
+        return Ok(Exit::Done);
+    }
+    let omitted = find_omitted_topics(&client.admin()).await?;
+    let Some(first) = omitted.first() else { return Ok(Exit::Done) };
+    let what = format!("the checkpoint lacks {}, such as {first}", counted(omitted.len() as u64, "topic"));
+    Err(Failure::failed(what).hint(format!("to archive all topics: {}", advice!("archive enable"))).hint(
+        format!("to archive only the topics that ask for it: {}", advice!("archive enable --per-topic")),
+    ))
 }

@@ -9,7 +9,7 @@ use quire_archive::catalog::Catalog;
 use quire_archive::erased::drop_erased;
 use quire_archive::group_rewind::rewind_groups;
 use quire_archive::lost_users::{RestoredUser, add_later_revocations, list_lost_users};
-use quire_archive::restore::{PartitionPlan, list_warnings};
+use quire_archive::restore::{PartitionPlan, list_losses, list_warnings};
 use quire_archive::salvage::skip_damage;
 use quire_archive::select::{find_whole_point, select_cluster, select_point};
 use quire_archive::{ArchiveError, Bucket, BucketUrl};
@@ -36,7 +36,7 @@ const CHECKPOINT_TIME_MAX: Duration = Duration::from_secs(60);
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Without --topic, start a new cluster with the same [archive] settings first. The lost cluster must never run again.
-The command can be repeated after an interruption.
+The command can be repeated after an interruption. It exits with 1 if it reports lost records from before the restore point.
 
 Examples:
   quire archive restore s3://backups/quire --topic orders --at 2h --as orders-before
@@ -70,7 +70,7 @@ pub struct RestoreArgs {
     /// With --dry-run: a broker's configuration, for the bucket's endpoint and keys
     #[arg(long, value_name = "FILE", requires = "dry_run", value_parser = path_parser())]
     config: Option<PathBuf>,
-    /// Do not ask if the name of --as opens the records to more users
+    /// Do not ask if the name of --as opens the records to more users; a script needs this in that case
     #[arg(short, long)]
     yes: bool,
     #[command(flatten)]
@@ -130,7 +130,7 @@ async fn restore(client: &Client, args: &RestoreArgs) -> Result<Exit, Failure> {
     }
     drop(waiting);
     print_report(args, &report)?;
-    Ok(exit_for(&report.errors))
+    Ok(exit_for(&report.errors, report.has_losses))
 }
 
 fn print_report(args: &RestoreArgs, report: &RestoreReport) -> Result<(), Failure> {
@@ -272,7 +272,7 @@ async fn preview(args: &RestoreArgs) -> Result<Exit, Failure> {
             describe_moment(args, &catalog.cluster_id, moment)
         ))?;
     }
-    Ok(exit_for(&errors))
+    Ok(exit_for(&errors, !list_losses(catalog).is_empty()))
 }
 
 fn describe_moment(args: &RestoreArgs, cluster: &str, moment: Option<Timestamp>) -> String {
@@ -294,6 +294,6 @@ fn format_problems(warnings: &[String], errors: &[String]) -> String {
         .collect()
 }
 
-fn exit_for(errors: &[String]) -> Exit {
-    if errors.is_empty() { Exit::Done } else { Exit::Failed }
+fn exit_for(errors: &[String], has_losses: bool) -> Exit {
+    if errors.is_empty() && !has_losses { Exit::Done } else { Exit::Failed }
 }

@@ -16,6 +16,7 @@ use quire_command::time;
 use serde_json::json;
 use tokio::time::Instant;
 
+use crate::question;
 use crate::waiting::Waiting;
 
 /// A group to pause or resume.
@@ -25,6 +26,9 @@ pub struct PauseArgs {
     group: String,
     #[command(flatten)]
     wait: WaitArg,
+    /// Do not ask if the group may then repeat or skip records; a script needs this in that case
+    #[arg(short, long)]
+    yes: bool,
     #[command(flatten)]
     output: JsonArg,
 }
@@ -42,9 +46,7 @@ pub(super) async fn pause(client: &Client, args: &PauseArgs) -> Result<(), Failu
     note_if_empty(&report);
     let progress = client.admin().group_progress(&report.description).await?;
     let before = Snapshot::new(report, progress, time::now());
-    for warning in warnings::before_pause(&before) {
-        output::note(&format!("warning: {warning}"));
-    }
+    question::accept_warnings(&warnings::before_pause(&before), args.yes, "nothing changed")?;
 
     let change =
         client.admin().pause_group(&args.group).await.map_err(|error| group_failure(&args.group, error))?;
@@ -64,9 +66,8 @@ pub(super) async fn pause(client: &Client, args: &PauseArgs) -> Result<(), Failu
 
 pub(super) async fn resume(client: &Client, args: &PauseArgs) -> Result<(), Failure> {
     let before = describe(client, &args.group).await?;
-    for warning in warnings::before_resume(&before.description, before.pause.as_ref()) {
-        output::note(&format!("warning: {warning}"));
-    }
+    let warnings = warnings::before_resume(&before.description, before.pause.as_ref());
+    question::accept_warnings(&warnings, args.yes, "nothing changed")?;
 
     let change =
         client.admin().resume_group(&args.group).await.map_err(|error| group_failure(&args.group, error))?;

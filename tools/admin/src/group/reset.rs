@@ -64,7 +64,7 @@ pub struct ResetArgs {
     /// Only show what it would do
     #[arg(long)]
     dry_run: bool,
-    /// Do not ask (there is no question without a terminal)
+    /// Do not ask; a script needs this only if a live reset warns
     #[arg(short, long)]
     yes: bool,
     #[command(flatten)]
@@ -107,8 +107,8 @@ pub(super) async fn run(client: &Client, args: &ResetArgs) -> Result<(), Failure
         return Ok(());
     }
     let question = confirmation_prompt(args, &plan);
-    if !args.yes && !question::is_confirmed(&question) {
-        return Err(Failure::failed("nothing changed: not confirmed"));
+    if !args.yes && (plan.has_side_effects || question::is_interactive()) {
+        question::require_confirmation(&question, "nothing changed")?;
     }
     let (admin, forget) = (client.admin(), plan.forget.keys().copied().collect_set());
     if args.live && !plan.is_new_group {

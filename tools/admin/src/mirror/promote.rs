@@ -8,10 +8,10 @@ use quire_client::{Admin, Client};
 use quire_command::advice;
 use quire_command::failure::{Exit, Failure};
 use quire_command::flags::JsonArg;
+use quire_command::mirror::find_read_only;
 use quire_command::mirror::losses::{
     describe_lost_keys, describe_split_sets, list_losses, list_restore_points, list_risks,
 };
-use quire_command::mirror::{find_read_only, group_warnings};
 use quire_command::output::{self, Palette, counted, one_line};
 use quire_command::time;
 use quire_protocol::CollectBTree;
@@ -35,6 +35,9 @@ Examples:
 pub struct PromoteArgs {
     #[command(flatten)]
     topics: SelectionArgs,
+    /// Promote although the offsets of some groups cannot be copied, or the source may hide groups or topics
+    #[arg(long, conflicts_with = "force")]
+    accept_loss: bool,
     /// Promote without the source, and give up the records that were not copied
     #[arg(long)]
     force: bool,
@@ -64,7 +67,12 @@ pub(super) async fn run(client: &Client, args: &PromoteArgs) -> Result<Exit, Fai
     let writable =
         before.iter().filter(|it| it.state == MirrorState::Writable).map(|it| it.name.clone()).collect_set();
     before.retain(|topic| topic.state != MirrorState::Writable && !topic.is_forced);
-    let mut warnings = if before.is_empty() { Vec::new() } else { confirm(&admin, args, &before).await? };
+    // The broker checks a planned promotion, and refuses a loss.
+    let mut warnings = if args.force && !before.is_empty() {
+        confirm_force(&admin, args, &before).await?
+    } else {
+        Vec::new()
+    };
     let shown = warnings.len();
     let promoted = promote(&admin, args, &selection, &mut warnings).await;
     note_warnings(&warnings[shown..]);
@@ -103,22 +111,19 @@ pub(super) async fn run(client: &Client, args: &PromoteArgs) -> Result<Exit, Fai
 }
 
 /// Shows the known consequences while the promotion can still be cancelled, and returns them.
-async fn confirm(
+async fn confirm_force(
     admin: &Admin,
     args: &PromoteArgs,
     topics: &[MirroredTopic],
 ) -> Result<Vec<String>, Failure> {
-    let mut warnings =
-        if args.force { list_risks(topics, args.keep_all) } else { Vec::from_iter(group_warnings(topics)) };
-    if args.force {
-        warnings.extend(describe_lost_keys(admin, topics).await);
-    }
+    let mut warnings = list_risks(topics, args.keep_all);
+    warnings.extend(describe_lost_keys(admin, topics).await);
     let has_sets = topics.iter().flat_map(|topic| &topic.restore_point).any(|point| point.has_transactions);
-    if args.force && has_sets && !args.topics.all {
+    if has_sets && !args.topics.all {
         warnings.extend(describe_split_sets(topics, &find_read_only(admin, &TopicSelection::All).await));
     }
     note_warnings(&warnings);
-    if !args.yes && (args.force || !warnings.is_empty() && question::is_interactive()) {
+    if !args.yes {
         question::require_confirmation(
             &format!("promote {} anyway?", name_topics(topics)),
             "nothing promoted",
@@ -140,6 +145,8 @@ async fn promote(
             admin.force_promote_mirrors_keeping_all(topics).await
         } else if args.force {
             admin.force_promote_mirrors(topics).await
+        } else if args.accept_loss {
+            admin.promote_mirrors_accepting_losses(topics).await
         } else {
             admin.promote_mirrors(topics).await
         }

@@ -101,9 +101,14 @@ pub(super) async fn run(client: &Client, args: &ReturnArgs) -> Result<Exit, Fail
     if let Err(Failure::Error { what, .. }) = warn_of_unlisted_topics(client, args, &topics).await {
         output::note(&format!("cannot check for topics that only this cluster has: {what}"));
     }
-    match topics.iter().filter(|topic| topic.error.is_some()).count() {
-        0 => Ok(Exit::Done),
-        failed => Err(Failure::failed(format!("{} cannot be copied", counted(failed as u64, "topic")))),
+    let failed = topics.iter().filter(|topic| topic.error.is_some()).count() as u64;
+    match (failed, saved.iter().map(|saved| saved.deleted).sum::<u64>()) {
+        (0, 0) => Ok(Exit::Done),
+        (0, lost) => Err(Failure::failed(format!(
+            "the topics have returned, but {} could not be saved",
+            counted(lost, "offset")
+        ))),
+        _ => Err(Failure::failed(format!("{} cannot be copied", counted(failed, "topic")))),
     }
 }
 

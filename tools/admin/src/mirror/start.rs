@@ -21,15 +21,13 @@ use crate::retry::retry_if_outcome_unknown;
     after_help = "\
 The brokers copy the records with their offsets, and the groups' committed offsets. The topics are read-only until they are promoted.
 
-The mirrors follow the source's settings. After --all or --prefix, the status names topics that are new at the source.
-Repeat the command to add them, or to resume halted partitions.
+The mirrors follow the source's settings. Repeat the command to resume halted partitions.
 
-With --follow, the brokers add them, and delete and undelete topics as a Quire source does. They never purge one.
+After --all or --prefix, the brokers also mirror later topics, and delete and undelete topics as a Quire source does. They never purge one.
 
 Examples:
   quire mirror start kafka orders payments
   quire mirror start kafka --all
-  quire mirror start primary --all --follow
   quire mirror start kafka orders --accept-gap"
 )]
 pub struct StartArgs {
@@ -43,10 +41,10 @@ pub struct StartArgs {
     /// Resume halted partitions without the records that the source has removed
     #[arg(long)]
     accept_gap: bool,
-    /// Create, delete and undelete topics as the source does, until the promotion
+    /// Follow the source's topics even if none matches yet
     #[arg(long, conflicts_with = "topics")]
     follow: bool,
-    /// Turn --follow off again; the mirrors continue
+    /// Mirror only the topics that exist now, and stop following the source's new and deleted topics
     #[arg(long, conflicts_with_all = ["topics", "follow"])]
     no_follow: bool,
     #[command(flatten)]
@@ -69,11 +67,11 @@ pub(super) async fn run(client: &Client, args: &StartArgs) -> Result<Exit, Failu
                 "resumed": it.resumed, "notes": it.notes, "error": it.error,
             }))?;
         }
-    } else if args.no_follow {
-        output::note("new and deleted topics are not followed; the mirrors continue");
     } else if !running.is_empty() || started.is_empty() {
         output::print(&format_started(&args.source, running.clone()))?;
-        if args.follow {
+        if args.no_follow {
+            output::note("new and deleted topics are not followed");
+        } else if args.topics.topics.is_empty() {
             output::note(
                 "new topics get mirrors by themselves, and deletions at a Quire source are followed",
             );

@@ -34,7 +34,7 @@ pub struct AlterArgs {
     /// A setting to return to its default; may be repeated
     #[arg(long, alias = "delete-config", value_name = "KEY")]
     unset: Vec<String>,
-    /// Do not ask before a change that deletes records (there is no question without a terminal)
+    /// Do not ask before a change that deletes records; a script needs this for such a change
     #[arg(short, long)]
     yes: bool,
     #[command(flatten)]
@@ -77,7 +77,7 @@ pub(super) async fn run(client: &Client, args: &AlterArgs) -> Result<(), Failure
     output::print(&format!("altered {}\n", format_headline(&altered, Palette::stdout())))
 }
 
-/// Warns of the records that the new settings delete, and asks at a terminal.
+/// Warns of the records that the new settings delete, and fails unless the user accepts that.
 async fn confirm_record_loss(client: &Client, args: &AlterArgs) -> Result<(), Failure> {
     let admin = client.admin();
     // The alteration reports a missing topic or permission, and an invalid value.
@@ -95,8 +95,8 @@ async fn confirm_record_loss(client: &Client, args: &AlterArgs) -> Result<(), Fa
         Some(value) => format!("{key} to {}", format_value(key, value).as_ref().unwrap_or(value)),
         None => format!("{key} to its default"),
     }));
-    match args.yes || question::is_confirmed(&format!("set {}?", values.join(", "))) {
+    match args.yes {
         true => Ok(()),
-        false => Err(Failure::failed("nothing changed: not confirmed")),
+        false => question::require_confirmation(&format!("set {}?", values.join(", ")), "nothing changed"),
     }
 }

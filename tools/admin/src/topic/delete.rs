@@ -30,7 +30,7 @@ pub struct DeleteArgs {
     /// Erase them at once from the disks and the archive, with the deleted topics of these names; a deleted topic's id erases only that one
     #[arg(long)]
     purge: bool,
-    /// Do not ask (there is no question without a terminal)
+    /// Do not ask; a script needs this only if a running group could then skip records
     #[arg(short, long)]
     yes: bool,
     #[command(flatten)]
@@ -48,9 +48,10 @@ struct DeletedJson<'a> {
 }
 
 pub(super) async fn run(client: &Client, args: &DeleteArgs) -> Result<(), Failure> {
-    let is_asked = !args.yes && question::is_interactive();
     let earlier = find_purged_earlier(client, args).await;
-    let mut reader_notes = readers::before_deletion(&client.admin(), &args.topics).await;
+    let readers::ReaderNotes { sentences: mut reader_notes, may_skip } =
+        readers::before_deletion(&client.admin(), &args.topics).await;
+    let is_asked = !args.yes && (may_skip || question::is_interactive());
 
     // Check all names first, so that a typo in one deletes nothing.
     if is_asked || args.topics.len() > 1 {
@@ -61,9 +62,7 @@ pub(super) async fn run(client: &Client, args: &DeleteArgs) -> Result<(), Failur
             if args.purge { format!("erase {found} permanently?") } else { format!("delete {found}?") };
         if is_asked && !found.is_empty() {
             reader_notes.drain(..).for_each(|note| output::note(&note));
-            if !question::ask_yes_no(&question) {
-                return Err(Failure::failed("nothing deleted: not confirmed"));
-            }
+            question::require_confirmation(&question, "nothing deleted")?;
         }
     }
 

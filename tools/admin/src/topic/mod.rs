@@ -136,7 +136,7 @@ pub struct ElectArgs {
     /// Only show what the unclean election would choose and lose
     #[arg(long, requires = "unclean")]
     dry_run: bool,
-    /// Do not ask (there is no question without a terminal)
+    /// Do not ask; --unclean requires this without a terminal
     #[arg(short, long)]
     yes: bool,
     #[command(flatten)]
@@ -309,8 +309,8 @@ async fn elect(client: &Client, args: &ElectArgs) -> Result<(), Failure> {
                     output::note(election.describe(Palette::stderr()).trim_end());
                     let question =
                         format!("lose acknowledged records of {} partition {partition}?", args.topic);
-                    if !args.yes && !question::is_confirmed(&question) {
-                        return Err(Failure::failed("no leader was elected: not confirmed"));
+                    if !args.yes {
+                        question::require_confirmation(&question, "no leader was elected")?;
                     }
                     election.execute(client).await.map(|()| 1).map_err(about)?
                 }

@@ -97,7 +97,12 @@ pub(super) async fn run(client: &Client, args: &UndeleteArgs) -> Result<(), Fail
     let undeleted = after.undeleted.iter().find(|undeleted| undeleted.id == topic.id);
     let topic = admin.describe_topic_at_leaders(&topic.name).await.unwrap_or(topic);
     let mut warnings = undeletion::list_topic_warnings(&topic, undeleted);
-    warnings.extend(undeletion::wait_for_groups(&admin, &topic).await);
+    let groups = undeletion::wait_for_groups(&admin, &topic).await;
+    warnings.extend(groups.sentences);
+    let outcome = match groups.may_skip {
+        true => Err(Failure::failed("the topic is undeleted, but a running group may skip records of it")),
+        false => Ok(()),
+    };
     let old_name = before
         .topics
         .iter()
@@ -116,7 +121,8 @@ pub(super) async fn run(client: &Client, args: &UndeleteArgs) -> Result<(), Fail
     }
     if args.output.json {
         let topic = admin.describe_topic(&topic.name).await.unwrap_or(topic);
-        return output::print_json(&UndeletedJson { topic: TopicJson::from(&topic), set_aside, warnings });
+        return output::print_json(&UndeletedJson { topic: TopicJson::from(&topic), set_aside, warnings })
+            .and(outcome);
     }
 
     warnings.iter().for_each(|warning| output::note(&format!("warning: {warning}")));
@@ -127,7 +133,7 @@ pub(super) async fn run(client: &Client, args: &UndeleteArgs) -> Result<(), Fail
     if let Some(newcomer) = set_aside {
         newcomer.print(&topic.name);
     }
-    Ok(())
+    outcome
 }
 
 impl UndeleteArgs {

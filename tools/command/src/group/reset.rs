@@ -112,6 +112,8 @@ pub struct Plan {
     pub forget: BTreeMap<TopicPartition, ForgottenOffset>,
     /// Sentences about partitions that the plan leaves out, open transactions, and a share group's records in flight.
     pub notes: Vec<String>,
+    /// Whether a note warns that members may fail, or skip records of partitions that the reset does not move.
+    pub has_side_effects: bool,
     /// Whether the reset creates the group.
     pub is_new_group: bool,
     /// Whether the group exists as a share group.
@@ -229,6 +231,7 @@ pub async fn plan(client: &Client, request: &Request) -> Result<Plan, Failure> {
         changes: Vec::new(),
         forget: BTreeMap::new(),
         notes: Vec::new(),
+        has_side_effects: false,
         is_new_group: group.is_none(),
         is_share_group: share.is_some(),
         is_paused: pause.is_some(),
@@ -281,6 +284,7 @@ pub async fn plan(client: &Client, request: &Request) -> Result<Plan, Failure> {
         note_records_in_flight(share, &mut plan);
     } else if request.is_live && !plan.is_empty() {
         let warnings = warnings::before_live_reset(&snapshot(client, &request.group).await?, &plan.offsets());
+        plan.has_side_effects = !warnings.is_empty();
         plan.notes.extend(warnings.iter().map(|warning| format!("warning: {warning}")));
     }
     Ok(plan)

@@ -15,14 +15,27 @@ const UNLISTED_NOTE: &str = "consumers that assign their own partitions keep the
 const UNCHECKED_NOTE: &str =
     "some groups could not be checked: also stop Kafka Streams, Faust and Connect's sinks";
 
+/// Sentences about the consumers of a topic that is deleted or undeleted.
+pub struct ReaderNotes {
+    /// The sentences to show.
+    pub sentences: Vec<String>,
+    /// Whether a sentence names a running group that may skip records.
+    pub may_skip: bool,
+}
+
 /// Returns the sentences to show with the deletion of these topics. Members drop a deleted topic, so call it before.
-pub async fn before_deletion(admin: &Admin, topics: &[String]) -> Vec<String> {
-    let mut notes = vec![UNLISTED_NOTE.to_owned()];
-    let lookup = name_unmovable_groups(admin, topics, &mut notes);
-    if tokio::time::timeout(LOOKUP_TIME_MAX, lookup).await != Ok(true) {
-        notes.push(UNCHECKED_NOTE.to_owned());
+pub async fn before_deletion(admin: &Admin, topics: &[String]) -> ReaderNotes {
+    let mut unmovable = Vec::new();
+    let lookup = name_unmovable_groups(admin, topics, &mut unmovable);
+    let is_complete = tokio::time::timeout(LOOKUP_TIME_MAX, lookup).await == Ok(true);
+
+    let may_skip = !unmovable.is_empty();
+    let mut sentences = vec![UNLISTED_NOTE.to_owned()];
+    sentences.extend(unmovable);
+    if !is_complete {
+        sentences.push(UNCHECKED_NOTE.to_owned());
     }
-    notes
+    ReaderNotes { sentences, may_skip }
 }
 
 /// The coordinator does not move Kafka Streams, Faust and Connect's sinks.

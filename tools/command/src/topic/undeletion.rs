@@ -7,7 +7,7 @@ use quire_client::{Admin, DeletedTopic, GroupReport, GroupState, TopicDescriptio
 use quire_protocol::{CollectBTree, SET_ASIDE_INFIX, limits};
 use tokio::time::{Instant, sleep};
 
-use super::readers::is_unmovable;
+use super::readers::{ReaderNotes, is_unmovable};
 use crate::advice;
 use crate::offset_list::OffsetList;
 use crate::output::{counted, one_line};
@@ -68,9 +68,10 @@ pub fn list_topic_warnings(topic: &TopicDescription, undeletion: Option<&Undelet
 }
 
 /// Waits until the topic's running groups have its partitions, and returns the warnings about them.
-pub async fn wait_for_groups(admin: &Admin, topic: &TopicDescription) -> Vec<String> {
+pub async fn wait_for_groups(admin: &Admin, topic: &TopicDescription) -> ReaderNotes {
     let deadline = Instant::now() + GROUP_WAIT_MAX;
     let mut warnings = BTreeSet::new();
+    let mut skips = BTreeSet::new();
     let mut is_first = true;
     let mut incomplete_since = None;
     loop {
@@ -89,7 +90,7 @@ pub async fn wait_for_groups(admin: &Admin, topic: &TopicDescription) -> Vec<Str
         }));
         if is_first {
             warnings.extend(running.iter().filter_map(|report| describe_first_offsets(report, topic)));
-            warnings.extend(running.iter().filter_map(|report| describe_unmoved(report)));
+            skips.extend(running.iter().filter_map(|report| describe_unmoved(report)));
         }
 
         let moving = Vec::from_iter(running.iter().filter(|report| is_moving(report)));
@@ -100,11 +101,14 @@ pub async fn wait_for_groups(admin: &Admin, topic: &TopicDescription) -> Vec<Str
             warnings.extend(names.map(|name| {
                 format!("group {name} is still rebalancing; it continues at its offsets afterwards")
             }));
-            warnings.extend(running.iter().filter_map(|report| describe_unusable_offsets(report, topic)));
+            skips.extend(running.iter().filter_map(|report| describe_unusable_offsets(report, topic)));
             if !is_complete {
                 warnings.insert(format!("some groups could not be checked; see: {}", advice!("group list")));
             }
-            return Vec::from_iter(warnings);
+            return ReaderNotes {
+                may_skip: !skips.is_empty(),
+                sentences: warnings.into_iter().chain(skips).collect(),
+            };
         }
         is_first = false;
         sleep(POLL_INTERVAL).await;

@@ -185,17 +185,30 @@ fn check_room_for_user(image: &Image, name: &str) -> Result<()> {
 
 fn with_credential(user: User, mechanism: ScramMechanism, credential: ScramCredential) -> User {
     let mut password = user.password.as_deref().cloned().unwrap_or_default();
-    password.0.insert(mechanism, credential);
+    if password.0.get(&mechanism) != Some(&credential) {
+        end_password_of(&mut password, mechanism);
+        password.0.insert(mechanism, credential);
+    }
     User { password: Some(Arc::new(password)), old_password: None, ..user }
 }
 
 fn without_credential(user: User, mechanism: ScramMechanism) -> Result<User> {
-    let Password(mut credentials) = user.password.as_deref().cloned().unwrap_or_default();
-    credentials
-        .remove(&mechanism)
-        .ok_or(Refusal::InvalidUser { why: "the user has no credential for this mechanism" })?;
-    let password = (!credentials.is_empty()).then(|| Arc::new(Password(credentials)));
+    if user.credential(mechanism).is_none() {
+        return Err(Refusal::InvalidUser { why: "the user has no credential for this mechanism" });
+    }
+    let mut password = user.password.as_deref().cloned().unwrap_or_default();
+    end_password_of(&mut password, mechanism);
+    let password = (!password.0.is_empty()).then(|| Arc::new(password));
     Ok(User { password, old_password: None, ..user })
+}
+
+/// Removes a mechanism's credential, and every credential that came from the same password.
+///
+/// A broker derives all credentials of a password with one salt and iteration count. Kafka's tools draw a salt for each credential.
+fn end_password_of(password: &mut Password, mechanism: ScramMechanism) {
+    if let Some(ended) = password.0.remove(&mechanism) {
+        password.0.retain(|_, other| (&other.salt, other.iterations) != (&ended.salt, ended.iterations));
+    }
 }
 
 /// Validates the name of a new user.

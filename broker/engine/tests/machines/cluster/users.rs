@@ -32,6 +32,25 @@ fn credential(salt: u8, key: u8) -> ScramCredential {
 }
 
 #[test]
+fn the_credentials_of_one_password_end_together() {
+    use ScramMechanism::{Sha256, Sha512};
+    let mut cluster = Cluster::with_three_brokers("2").0;
+    let mut salts_after = |change| {
+        let password = Password([(Sha256, credential(1, 1)), (Sha512, credential(1, 2))].into());
+        for change in [UserChange::SetPassword(password.into()), change] {
+            submit(&mut cluster, LoginRequest::User("admin".into(), change)).expect("it is valid");
+        }
+        let user = cluster.image().logins().user("admin").expect("it has a record");
+        ScramMechanism::ALL.map(|mechanism| user.credential(mechanism).map(|found| found.salt[0]))
+    };
+    let set = |credential| UserChange::SetCredential(Sha512, credential, Series(1));
+
+    assert_eq!(salts_after(set(credential(3, 3))), [None, Some(3)]);
+    assert_eq!(salts_after(UserChange::DeleteCredential(Sha256)), [None, None]);
+    assert_eq!(salts_after(set(credential(1, 2))), [Some(1), Some(1)], "an equal credential changes nothing");
+}
+
+#[test]
 fn credentials_are_set_and_deleted_one_at_a_time() {
     use ScramMechanism::{Sha256, Sha512};
     let mut cluster = Cluster::with_three_brokers("2").0;

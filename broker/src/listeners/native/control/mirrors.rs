@@ -104,6 +104,7 @@ pub(super) async fn promote(
     request: sent::PromoteMirrorsRequest,
 ) -> Result<sent::PromoteMirrorsResponse> {
     let mode = match (request.is_forced, request.keeps_all) {
+        (false, _) if request.accepts_losses => PromotionMode::PlannedAcceptingLosses,
         (false, _) => PromotionMode::Planned,
         (true, false) => PromotionMode::Forced,
         (true, true) => PromotionMode::ForcedKeepingAll,

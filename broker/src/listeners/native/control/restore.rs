@@ -39,6 +39,7 @@ pub(super) async fn restore(
             groups: report.groups,
             aborted_transactions: report.aborted_transactions,
             warnings: advice.add_all(shortened(report.warnings)),
+            has_losses: report.has_losses,
             errors: advice.add_all(shortened(report.errors)),
             advice: Some(advice),
         },

@@ -97,6 +97,9 @@ spec:
             {{- if $apply.allowDataLoss }}
             - --allow-data-loss
             {{- end }}
+            {{- if $apply.allowAccessLoss }}
+            - --allow-access-loss
+            {{- end }}
             {{- if $apply.dryRun }}
             - --dry-run
             {{- end }}

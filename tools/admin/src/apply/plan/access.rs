@@ -20,9 +20,7 @@ impl Planner<'_> {
         self.set_users();
         self.add_permissions();
         let named = declared.users.keys().map(String::as_str).chain(declared.principals()).collect_set();
-        if self.prune.contains(&Prune::Permissions) {
-            self.prune_permissions(&named);
-        }
+        self.remove_permissions(&named);
         if self.prune.contains(&Prune::Users) {
             // Deleting a user deletes its grants, so a user stays if the file has a permission for it.
             let stays = |name: &str| {
@@ -87,9 +85,16 @@ impl Planner<'_> {
         }
     }
 
-    /// Keeps the caller's permissions, and the denials of principals that are not `named`: lifting a denial allows more.
-    fn prune_permissions(&mut self, named: &BTreeSet<&str>) {
+    /// Removes the other grants of the declared users, and of the principals that get a grant. Pruning removes those of all principals,
+    /// and also the denials of the `named` ones. Other denials stay, because lifting a denial allows more.
+    fn remove_permissions(&mut self, named: &BTreeSet<&str>) {
         let (declared, stored) = (&self.declared.permissions, &self.cluster.permissions);
+        let prunes = self.prune.contains(&Prune::Permissions);
+        let grants = declared.bindings.iter().filter(|entry| !entry.is_denial());
+        let grantees =
+            grants.map(|entry| &entry.principal).chain(declared.acls.iter().map(|acl| &acl.principal));
+        let grantees = grantees.chain(self.declared.users.keys()).collect_set();
+
         let roles = difference(&stored.acls, &declared.acls, role_key)
             .map(|acl| Change::new(&acl.principal, Request::RemoveRole(acl.clone()), Vec::new()));
         let wanted = declared.bindings.iter().map(entry_key).collect_set();
@@ -97,9 +102,21 @@ impl Planner<'_> {
             .bindings
             .iter()
             .filter(|entry| !wanted.contains(&entry_key(entry)))
-            .filter(|entry| !entry.is_denial() || named.contains(principal_of(entry).as_str()))
+            .filter(|entry| !entry.is_denial() || (prunes && named.contains(principal_of(entry).as_str())))
             .map(|entry| Change::new(&principal_of(entry), Request::RemoveEntry(entry.clone()), Vec::new()));
-        self.plan.changes.extend(roles.chain(entries).filter(|change| change.name != self.cluster.principal));
+
+        for change in roles.chain(entries) {
+            let is_declared = grantees.contains(&change.name);
+            if change.name != self.cluster.principal {
+                if prunes || is_declared {
+                    self.plan.changes.push(change);
+                }
+            } else if is_declared {
+                // Without its permissions, the caller could finish neither this run nor the next.
+                let kept = change.describe();
+                self.plan.warnings.insert(format!("the user that runs the command keeps this {kept}"));
+            }
+        }
     }
 }
 

@@ -3,7 +3,7 @@
 pub(super) mod plan;
 mod users;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use clap::Args;
 use quire_broker::mirror_source::{ResponseError, Source, SourceAcl, is_subject};
@@ -23,6 +23,7 @@ use serde_json::json;
 
 use super::sources::ConfigArg;
 use crate::acl::EntryJson;
+use crate::question;
 use plan::{PlannedAcl, plan_acls};
 use users::ClosedNames;
 
@@ -41,6 +42,9 @@ pub struct AclsArgs {
     /// Add the entries that this cluster lacks, and the revocations of a Quire source; nothing is removed
     #[arg(long)]
     execute: bool,
+    /// Do not ask if entries are left out, or clients would lose access; a script needs this in those cases
+    #[arg(short, long, requires = "execute")]
+    yes: bool,
     #[command(flatten)]
     config: ConfigArg,
     #[command(flatten)]
@@ -73,19 +77,22 @@ async fn copy(client: &Client, source: &Source, acls: &[SourceAcl], args: &AclsA
     let rules = args.config.mapping_rules()?;
     check_rules_match_cluster(client, acls, rules.is_some()).await?;
     let mut plan = plan_acls(acls, &scram_users, rules.as_ref());
-    let names = ClosedNames::find(client, source, rules.as_ref()).await?;
+    let names = ClosedNames::find(client, source, &scram_users, rules.as_ref()).await?;
     names.withhold_grants(&mut plan);
-    note_other_topics(client, source, &mut plan).await?;
     let stored = client.admin().list_permissions().await?.bindings.collect_set();
+    protect_own_topics(client, source, &stored, &mut plan).await?;
     let copied =
         plan.iter().filter(|planned| !planned.is_left_out).filter_map(|planned| planned.entry.clone());
     let missing = copied.filter(|entry| !stored.contains(entry)).collect_set();
     let mut changes = AccessChanges::default();
     changes.added.bindings.extend(missing.iter().cloned());
     names.add_to(&mut changes);
-    if changes != AccessChanges::default() {
-        access_preview::print(client, changes, !args.execute).await;
+    let cuts_off_clients = changes != AccessChanges::default()
+        && !access_preview::print(client, changes, !args.execute).await.warnings.is_empty();
+    if args.execute && !args.yes {
+        confirm(&plan, cuts_off_clients)?;
     }
+
     // The names are closed first, so that no grant is in force without its revocation.
     names.close(client, args.execute).await?;
     if args.execute {
@@ -120,6 +127,21 @@ async fn copy(client: &Client, source: &Source, acls: &[SourceAcl], args: &AclsA
     Ok(())
 }
 
+/// Fails if a client would have less access here than it has now or at the source, unless the user accepts that.
+fn confirm(plan: &[PlannedAcl], cuts_off_clients: bool) -> Result<(), Failure> {
+    let left_out = Vec::from_iter(plan.iter().filter(|planned| planned.is_left_out));
+    let warnings = left_out.iter().map(|planned| {
+        format!("an entry for {} is left out: {}", planned.source_principal, planned.notes.concat())
+    });
+    for warning in warnings.collect_set() {
+        output::note(&format!("warning: {}", one_line(&warning)));
+    }
+    if left_out.is_empty() && !cuts_off_clients {
+        return Ok(());
+    }
+    question::require_confirmation("Copy the permissions anyway?", "nothing was changed")
+}
+
 /// With other rules than the brokers have, a denial would be stored for a name under which no client logs in.
 async fn check_rules_match_cluster(
     client: &Client,
@@ -144,8 +166,13 @@ async fn check_rules_match_cluster(
     Err(Failure::failed(difference).hint(hint))
 }
 
-/// Notes the entries that also cover topics of this cluster that are not mirrors of the source.
-async fn note_other_topics(client: &Client, source: &Source, plan: &mut [PlannedAcl]) -> Result<(), Failure> {
+/// Leaves out the new grants that also cover topics of this cluster that are not mirrors of the source. Other such entries get a note.
+async fn protect_own_topics(
+    client: &Client,
+    source: &Source,
+    stored: &BTreeSet<AclBinding>,
+    plan: &mut [PlannedAcl],
+) -> Result<(), Failure> {
     let mut others = client.admin().list_topics().await?.into_iter().map(|topic| topic.name).collect_set();
     // No entry opens an internal topic by itself.
     others.retain(|name| !is_internal_topic(name));
@@ -161,6 +188,10 @@ async fn note_other_topics(client: &Client, source: &Source, plan: &mut [Planned
         let first =
             if entry.is_wildcard() { others.first() } else { others.range(entry.name.clone()..).next() };
         if let Some(topic) = first.filter(|topic| entry.covers(topic)) {
+            planned.is_left_out = !entry.is_denial() && !stored.contains(entry);
+            if planned.is_left_out {
+                planned.notes.clear();
+            }
             planned.notes.push(format!("it also covers this cluster's own topics, such as \"{topic}\""));
         }
     }

@@ -81,6 +81,11 @@ fn translate(acl: &SourceAcl, is_ambiguous: bool, rules: Option<&MappingRules>) 
             "it would apply to every client without a login: grant it with {}",
             advice!("acl add anonymous")
         ))
+    } else if is_renamed && rules.is_none() {
+        Some(format!(
+            "it would apply to every certificate with the common name {name}; to tell subjects apart as Kafka does, set \
+             tls.principal_mapping_rules = \"DEFAULT\""
+        ))
     } else if is_renamed && is_ambiguous {
         Some(format!(
             "several principals of the source would become the user {name}; tls.principal_mapping_rules can keep them apart"
@@ -190,8 +195,9 @@ mod tests {
         }
     }
 
-    fn copied(acls: &[SourceAcl]) -> Vec<AclBinding> {
-        let plan = plan_acls(acls, &BTreeSet::from(["scram".to_owned()]), None);
+    fn copied(acls: &[SourceAcl], rules: Option<&str>) -> Vec<AclBinding> {
+        let rules = rules.map(|rules| rules.parse::<MappingRules>().expect("valid"));
+        let plan = plan_acls(acls, &BTreeSet::from(["scram".to_owned()]), rules.as_ref());
         assert!(plan.iter().all(|planned| !planned.is_left_out || !planned.notes.is_empty()));
         plan.into_iter().filter(|planned| !planned.is_left_out).filter_map(|planned| planned.entry).collect()
     }
@@ -212,6 +218,15 @@ mod tests {
         }
         for subject in ["CN=*", "CN=admin", "CN=anonymous", "O=a\\,CN=b", "O=\"a,CN=b,c\""] {
             assert_eq!(local_name(subject, None), subject);
+        }
+    }
+
+    #[test]
+    fn grant_for_a_subject_admits_no_other_subject() {
+        for subject in ["CN=billing,OU=prod", "CN=billing"] {
+            let acls = [acl(PermissionType::Allow, &format!("User:{subject}"), "t")];
+            assert_eq!(copied(&acls, None), []);
+            assert_eq!(copied(&acls, Some("DEFAULT")), [read(subject, "t")]);
         }
     }
 
@@ -240,7 +255,9 @@ mod tests {
         let denials =
             ["User:CN=a,O=x", "User:ANONYMOUS"].map(|principal| acl(PermissionType::Deny, principal, "u"));
         let expected = [read("a", "u").denied(), read("anonymous", "u").denied(), read("b", "t")];
-        assert_eq!(copied(&Vec::from_iter(grants.into_iter().chain(denials))), expected);
+        let acls = Vec::from_iter(grants.into_iter().chain(denials));
+        assert_eq!(copied(&acls, Some("RULE:^CN=([^,]*).*$/$1/")), expected);
+        assert_eq!(copied(&acls, None), expected[..2]);
     }
 
     #[test]
@@ -249,6 +266,6 @@ mod tests {
             ["*", "p*", "payroll", "orders"].map(|topic| acl(PermissionType::Allow, "User:a", topic)),
         );
         acls.push(acl(PermissionType::Deny, "Group:interns", "pay*"));
-        assert_eq!(copied(&acls), [read("a", "orders")]);
+        assert_eq!(copied(&acls, None), [read("a", "orders")]);
     }
 }

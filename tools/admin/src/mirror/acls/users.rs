@@ -1,8 +1,9 @@
-//! Keeps the names of a Quire source's users closed. Without that, their copied permissions would go to tokens and outside certificates
+//! Keeps the names of a source's users closed. Without that, their copied permissions would go to tokens and outside certificates
 //! that the source refuses.
 
 use std::collections::BTreeSet;
 
+use quire_broker::checks::check_user_name;
 use quire_broker::mirror_source::{MappingRules, Source};
 use quire_client::Client;
 use quire_client::access::{AccessChanges, UserAction};
@@ -12,6 +13,7 @@ use quire_command::output::{self, one_line};
 use quire_protocol::CollectBTree;
 
 use super::plan::{PlannedAcl, local_name};
+use crate::quota::notes::BUILT_IN_USERS;
 
 /// The source's users that this cluster treats differently.
 #[derive(Default)]
@@ -28,9 +30,15 @@ impl ClosedNames {
     pub(super) async fn find(
         client: &Client,
         source: &Source,
+        scram_users: &BTreeSet<String>,
         rules: Option<&MappingRules>,
     ) -> Result<ClosedNames, Failure> {
         let revocations = source.revocations().await.map_err(|error| Failure::failed(error.to_string()))?;
+        // Kafka reports no revocations, and lists only its users with a password.
+        let active = scram_users
+            .iter()
+            .filter(|name| check_user_name(name).is_ok() && !BUILT_IN_USERS.contains(&name.as_str()));
+        let users = active.map(|name| (name.clone(), false)).chain(revocations).collect_map();
 
         let mut names = ClosedNames::default();
         let own = client
@@ -40,7 +48,7 @@ impl ClosedNames {
             .into_iter()
             .map(|user| (user.name.clone(), user.is_revoked()))
             .collect_map();
-        for (name, is_revoked) in revocations {
+        for (name, is_revoked) in users {
             let name = local_name(&name, rules);
             match (is_revoked, own.get(&name)) {
                 (true, None) => names.to_revoke.push(name),

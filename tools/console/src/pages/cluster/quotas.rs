@@ -27,7 +27,6 @@ pub async fn page(
     State(context): State<Arc<Context>>,
     Params(query): Params<Query>,
 ) -> Result<Page, PageError> {
-    // A check of the permission cannot tell: DescribeConfigs is allowed unless denied, but listing quotas needs a grant.
     let probe = context.client.admin().find_quota(&QuotaEntity::default()).await;
     if probe.is_err_and(|error| error.code() == Some(ErrorCode::NotAuthorized)) {
         let own = render_own(&context).await?;

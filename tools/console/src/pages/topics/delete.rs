@@ -46,8 +46,9 @@ impl Change for DeleteTopic {
             .iter()
             .map(|partition| partition.size_bytes * partition.replicas.len() as u64)
             .sum();
-        let notes =
-            readers::before_deletion(&context.client.admin(), std::slice::from_ref(&self.topic)).await;
+        let notes = readers::before_deletion(&context.client.admin(), std::slice::from_ref(&self.topic))
+            .await
+            .sentences;
         Ok(Preview {
             title: format!("Delete topic {}?", self.topic),
             effect: html! {

@@ -78,8 +78,6 @@ pub enum Resource<'a> {
 pub enum Authorization<'a> {
     /// The principal is the built-in administrator, to which no entry applies.
     Administrator,
-    /// Every client may do this unless an entry denies it.
-    Public,
     /// This entry allows it, and none denies it.
     Allowed(&'a Entry),
     /// This entry denies it.
@@ -144,7 +142,7 @@ impl Acl {
 impl Authorization<'_> {
     /// Whether the operation is allowed.
     pub fn is_allowed(self) -> bool {
-        matches!(self, Authorization::Administrator | Authorization::Public | Authorization::Allowed(_))
+        matches!(self, Authorization::Administrator | Authorization::Allowed(_))
     }
 }
 
@@ -182,9 +180,6 @@ impl Acls {
             // partitions themselves commit that way. So Read allows it, and only a denial of Alter excludes it.
             (Operation::Alter, Resource::Group(_), Authorization::Allowed(_) | Authorization::NotGranted) => {
                 find(Operation::Read, resource)
-            }
-            (Operation::DescribeConfigs, Resource::Cluster, Authorization::NotGranted) => {
-                Authorization::Public
             }
             (_, _, found) => found,
         }

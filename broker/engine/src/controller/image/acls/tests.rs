@@ -89,7 +89,7 @@ fn roles_keep_their_operations() {
     );
     assert_eq!(with(Role::Join, Group("t")), [Read, Delete, Alter, Describe]);
     assert_eq!(with(Role::Join, Topic("t")), []);
-    assert_eq!(with(Role::Manage, Cluster), [DescribeConfigs]);
+    assert_eq!(with(Role::Manage, Cluster), []);
 }
 
 #[test]
