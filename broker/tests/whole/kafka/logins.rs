@@ -291,8 +291,7 @@ async fn mutual_tls_accepts_only_users_of_this_cluster() -> Result<()> {
     let at = broker.broker.kafka_address().context("it listens")?.to_string().parse()?;
     let (own, foreign) = (broker.broker.credentials(), other.broker.credentials());
     let read = |file| std::fs::read_to_string(broker.dir.path().join("tls").join(file));
-    let mut probe = KafkaProbe::default();
-    probe.authority = Some(own.authority_pem);
+    let mut probe = KafkaProbe { authority: Some(own.authority_pem), ..KafkaProbe::default() };
     for identity in [
         None,
         Some((foreign.certificate_pem, foreign.key_pem)),
