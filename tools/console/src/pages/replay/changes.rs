@@ -149,7 +149,7 @@ impl Change for IntoTopic {
     }
 
     async fn apply(self, context: &Arc<Context>) -> Result<Outcome, Failure> {
-        let destination = Destination::Topic(Copy::start(&context.client, &self.into).await?);
+        let destination = Destination::Topic(Box::new(Copy::start(&context.client, &self.into).await?));
         let title = format!("Replay {} into {}", self.topic, self.into);
         let selection = self.selection()?;
         let replay =

@@ -23,7 +23,7 @@ const RECORDS_AFTER_STOP_MAX: u64 = 10_000;
 const TIME_AFTER_STOP_MAX: Duration = Duration::from_secs(3);
 
 pub enum Destination {
-    Topic(Copy),
+    Topic(Box<Copy>),
     Origin(Box<OriginSender>),
 }
 
