@@ -114,7 +114,8 @@ def restore(topic: Topic, _random: Random) -> Iterator[None]:
     options = ("--topic", topic.name, "--at", f"@{point}", "--as", copy)
     result = terminal.may("archive", "restore", topic.cluster.bucket, *options)
     # A restore needs all brokers. After an unknown outcome, the second attempt finds the copy of the first.
-    is_restored = result.code == 0 or "TOPIC_ALREADY_EXISTS" in result.messages
+    # A restore that succeeds exits with 1 if a trim has overtaken a group.
+    is_restored = result.code == 0 or "TOPIC_ALREADY_EXISTS" in result.messages or "misses records of" in result.text
     assert is_restored or "every broker must check its bucket" in result.messages, str(result)
     if is_restored and (missing := lasting(lambda: sorted(set(archived) - set(terminal.read(copy))))):
         topic.transcript.find(f"{copy} lacks {summarize(missing)} of its restore point")
