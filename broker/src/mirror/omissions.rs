@@ -36,7 +36,7 @@ pub(super) fn check_promotion(
     let matches = |name: &str| prefix.is_some_and(|prefix| name.starts_with(prefix));
     let mut selected = find_selected(image, source);
     selected.retain(|name, _| matches(name));
-    if let Some(why) = describe_refusal(&source.source, prefix.unwrap_or_default(), &selected) {
+    if let Some(why) = describe_refusal(image, source, prefix.unwrap_or_default(), &selected) {
         return Err(not_possible(why));
     }
 
@@ -60,9 +60,20 @@ pub(super) fn check_promotion(
     Ok(warnings.collect())
 }
 
-fn describe_refusal(source: &str, prefix: &str, omissions: &BTreeMap<String, Omission>) -> Option<Sentence> {
+fn describe_refusal(
+    image: &Image,
+    source: &SourceTopics,
+    prefix: &str,
+    omissions: &BTreeMap<String, Omission>,
+) -> Option<Sentence> {
     let (first, omission) = omissions.first_key_value()?;
-    let flag = if prefix.is_empty() { "--all".to_owned() } else { shell_option("--prefix", prefix) };
+    let mut flag = if prefix.is_empty() { "--all".to_owned() } else { shell_option("--prefix", prefix) };
+    // Without the flag, the advised command would also start to follow the source's deletions.
+    if !source.has_standby(image) {
+        flag += " --no-follow";
+    }
+
+    let source = &*source.source;
     let mut why = match omission {
         Omission::Missing => sentence!(
             "\"{source}\" has the topic \"{first}\", which this cluster lacks. To copy it: {}",

@@ -384,7 +384,7 @@ mod tests {
 
     /// Otherwise the lookup would be retried forever, without a warning.
     #[test]
-    fn out_of_range_start_offset_uses_nearest_offset() {
+    fn a_deleted_start_offset_is_kept_and_one_beyond_the_end_becomes_the_end() {
         let topic = Arc::new(led_by(7, &[None]));
         let (partition, log_start, high_watermark) = (PartitionIndex(0), Offset(10), Offset(20));
         let started = |offset, committed: &BTreeMap<_, _>| {
@@ -393,7 +393,7 @@ mod tests {
             resolve_start("g", &topic, Err(refused), committed)
                 .map(|started| (started.reached.offset.0, started.high_watermark.0, started.is_new))
         };
-        assert_eq!(started(3, &BTreeMap::new()), Some((10, 20, true)));
+        assert_eq!(started(3, &BTreeMap::new()), Some((3, 20, true)), "the first read reports the gap");
         assert_eq!(started(70, &BTreeMap::new()), Some((20, 20, true)));
         let unknown = Err(OffsetError::UnknownPartition(partition));
         assert!(resolve_start("g", &topic, unknown, &BTreeMap::new()).is_none(), "it may come");

@@ -12,7 +12,8 @@ pub fn copy_of(from: &str, to: &str) -> AccessChanges {
     changes
 }
 
-/// Prints the effects of the changes on standard error. A failed preview stops no change, because a revocation must always be possible.
+/// Prints the effects of the changes on standard error. A failed preview is a warning and not an error, because a revocation must
+/// always be possible.
 pub async fn print(client: &Client, changes: AccessChanges, is_dry_run: bool) -> AccessPreview {
     let show = |label, sentence: &str| output::note(&format!("{label}: {}", one_line(sentence)));
     match client.admin().preview_access(changes).await {
@@ -21,12 +22,19 @@ pub async fn print(client: &Client, changes: AccessChanges, is_dry_run: bool) ->
             preview.notes.iter().for_each(|note| show("note", note));
             preview
         }
-        Err(error) => {
-            // The change itself reports a missing permission.
-            if is_dry_run || error.code() != Some(ErrorCode::NotAuthorized) {
+        // The change itself reports a missing permission.
+        Err(error) if error.code() == Some(ErrorCode::NotAuthorized) => {
+            if is_dry_run {
                 show("note", &format!("the effect on clients was not checked: {error}"));
             }
             AccessPreview::default()
+        }
+        Err(error) => {
+            let warning = format!("the effect on clients was not checked: {error}");
+            show("warning", &warning);
+            let mut preview = AccessPreview::default();
+            preview.warnings.push(warning);
+            preview
         }
     }
 }

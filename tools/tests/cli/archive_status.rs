@@ -96,6 +96,10 @@ fn the_archive_has_every_present_and_later_topic_that_has_not_opted_out() {
     run("topic create later");
     assert_eq!(counts(), json!([2, 1]));
 
+    assert!(
+        home.expect_failure(&words("archive enable --per-topic"), 1)
+            .contains("later topics are not archived")
+    );
     run("cluster defaults --unset remote.storage.enable");
     run("topic create forgotten");
     let error = home.expect_failure(&words("archive checkpoint"), 1);
@@ -103,4 +107,5 @@ fn the_archive_has_every_present_and_later_topic_that_has_not_opted_out() {
     assert!(home.expect_failure(&words("archive enable"), 1).contains("--yes"));
     run("archive enable --per-topic");
     assert_eq!(counts(), json!([2, 2]));
+    assert!(home.output(&words("archive enable"), 0).1.contains("defaults --unset remote.storage.enable"));
 }

@@ -120,7 +120,7 @@ fn numbers_after(prefix: &str, page: &str) -> Vec<u64> {
 #[test]
 fn a_monitors_status_of_uneven_leaders_leaves_no_denial() {
     let dev = Dev::start_in(Home::new(), &[]);
-    dev.create_topic("orders", "12");
+    dev.home.stdout(&words("topic create orders --partitions 12 --replicas 1"));
     let (home, _) = dev.stop();
     let _broker = Dev::spawn_with(&home, &["--brokers", "3"], &[("QUIRE_AUDIT_ENABLED", Path::new("true"))]);
     let profile = home.file("monitor.toml", "");

@@ -391,7 +391,7 @@ fn an_undeletion_names_a_running_group_whose_offset_is_before_the_log_start() {
     join_group(&dev);
 
     dev.home.stdout(&words("topic delete t"));
-    let report = dev.home.output(&words("topic undelete t"), 0).1;
+    let report = dev.home.output(&words("topic undelete t"), 1).1;
     assert!(report.contains("group g may have no usable offset in 1 partition"), "{report}");
 }
 

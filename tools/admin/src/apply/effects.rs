@@ -11,7 +11,7 @@ use super::change::{Change, Request};
 use crate::acl::spelling;
 use crate::user::password;
 
-/// Returns whether a client would lose access. Fails if a new permission names a certificate's subject, which no client of this cluster
+/// Returns whether a client may lose access. Fails if a new permission names a certificate's subject, which no client of this cluster
 /// can have as its principal.
 pub(super) async fn print(client: &Client, plan: &[Change], args: &ApplyArgs) -> Result<bool, Failure> {
     let mut changes = AccessChanges::default();
@@ -36,9 +36,10 @@ pub(super) async fn print(client: &Client, plan: &[Change], args: &ApplyArgs) ->
     if count == 0 {
         return Ok(false);
     }
-    if count > limits::ACCESS_ITEMS_AT_ONCE {
+    let is_unchecked = count > limits::ACCESS_ITEMS_AT_ONCE;
+    if is_unchecked {
         output::note(
-            "note: the effect on clients was not checked, because the plan has over 4,096 changes of users and permissions",
+            "warning: the effect on clients was not checked, because the plan has over 4,096 changes of users and permissions",
         );
         changes = AccessChanges::default();
     }
@@ -48,5 +49,5 @@ pub(super) async fn print(client: &Client, plan: &[Change], args: &ApplyArgs) ->
             plan.iter().filter(|change| matches!(change.request, Request::AddRole(_) | Request::AddEntry(_)));
         added.try_for_each(|change| spelling::check_plain_name(&change.name))?;
     }
-    Ok(!preview.warnings.is_empty())
+    Ok(is_unchecked || !preview.warnings.is_empty())
 }

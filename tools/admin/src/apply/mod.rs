@@ -162,7 +162,7 @@ impl Run<'_> {
             check_no_loss(&plan.changes)?;
         }
         if cuts_off_clients && !args.allow_access_loss {
-            let what = "clients would lose access, as the warnings say; to agree, add --allow-access-loss";
+            let what = "clients may lose access, as the warnings say; to agree, add --allow-access-loss";
             return Err(Failure::failed(what).into());
         }
         if args.dry_run {

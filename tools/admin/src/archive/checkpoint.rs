@@ -78,7 +78,7 @@ pub(super) async fn run(client: &Client, args: &CheckpointArgs) -> Result<Exit, 
     check_complete(client, stored.unarchived_topics).await
 }
 
-/// Fails if the checkpoint lacks a topic that nobody has chosen to leave out.
+/// Fails if the checkpoint lacks a topic, unless the topic's setting or the cluster's default excludes the topic.
 async fn check_complete(client: &Client, unarchived_topics: u32) -> Result<Exit, Failure> {
     if unarchived_topics == 0 {
         return Ok(Exit::Done);

@@ -37,6 +37,19 @@ pub struct EnableArgs {
 pub(super) async fn run(client: &Client, args: &EnableArgs) -> Result<Exit, Failure> {
     let admin = client.admin();
     let before = admin.describe_archive(&[]).await?;
+    let default = admin.topic_defaults().await?.overrides.remove(ENABLE);
+    if args.per_topic && default.as_deref() == Some("true") {
+        let warning =
+            format!("this changes the default of {ENABLE} to false, so later topics are not archived");
+        question::accept_warnings(&[warning], args.yes, "nothing was changed")?;
+    }
+    if !args.per_topic && default.as_deref() == Some("false") {
+        output::note(&format!(
+            "only topics with {ENABLE}=true are archived, because the default is false; to archive all topics, repeat this command after: {}",
+            advice!("cluster defaults --unset remote.storage.enable")
+        ));
+    }
+
     let added = if args.per_topic { Vec::new() } else { find_omitted_topics(&admin).await? };
     if !added.is_empty() {
         output::note(&format!("this sets {ENABLE}=true on {}", counted(added.len() as u64, "topic")));
@@ -71,7 +84,7 @@ pub(super) async fn run(client: &Client, args: &EnableArgs) -> Result<Exit, Fail
     admin.enable_archive().await?;
 
     // The default comes first, so that it covers a topic that is created meanwhile.
-    if args.per_topic || !admin.topic_defaults().await?.overrides.contains_key(ENABLE) {
+    if args.per_topic || default.is_none() {
         admin.change_topic_defaults([(ENABLE.to_owned(), (!args.per_topic).to_string())], []).await?;
     }
     let added = find_omitted_topics(&admin).await?;

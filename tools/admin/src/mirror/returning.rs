@@ -31,8 +31,8 @@ use crate::waiting::Waiting;
     after_help = "\
 Run this on the cluster that failed, once its standby has been promoted. Each topic becomes read-only, and the committed records that the
 standby lacks are saved. The topic then drops them, keeps the shared history, and copies the rest. The command can be repeated.
-If the standby used --follow, this cluster then creates and deletes topics whenever the standby does. It also deletes the topics that
-the standby has deleted or purged since the failover.
+Unless the standby used --no-follow, this cluster then creates and deletes topics whenever the standby does. It also deletes the topics
+that the standby has deleted or purged since the failover.
 Groups get the standby's offsets, and lose those that the standby lacks.
 
 The files have the format of 'quire consume --json'. To cancel a return before the drop: quire mirror promote TOPIC --force

@@ -130,7 +130,7 @@ impl SettingsBuilder {
     }
 
     /// Removes the retention limits that no user has set on the topic. They would delete the start of a key's history, and a reader of the
-    /// key would take the rest for the whole.
+    /// key would not notice that the history is incomplete.
     fn lift_inherited_retention(&mut self, effective: &TopicConfig) {
         for (name, value) in effective.entries().filter(|(name, _)| RETENTION_KEYS.contains(name)) {
             let is_own = self.config.contains_key(name) && !self.notes.inherited.contains(name);
