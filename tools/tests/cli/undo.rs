@@ -506,7 +506,9 @@ fn a_restore_warns_of_expired_records_and_a_change_of_losing_the_restore_points(
     let bucket = Home::new();
     let dev = start(&bucket);
     let home = &dev.home;
-    fill(&dev);
+    // With a group that had not read the expired records, the restore would report a loss.
+    dev.create_topic("t", "1");
+    home.run_with_stdin(&words("produce t"), numbered(0..10));
     home.stdout(&words("topic alter t --config retention.ms=1 --yes"));
     let point = checkpoint(&dev);
     home.stdout(&words("topic delete t"));

@@ -1,6 +1,7 @@
 //! Reports the share groups whose dead letters get copies of records on no user's behalf.
 //!
-//! Settings from Kafka, and those stored below feature level 4, do not record the user who turned the copies on, so no permission can limit them.
+//! Settings from Kafka, and those stored below feature level 4, do not record the user who turned the copies on, so no
+//! permission can limit them.
 
 use quire_engine::controller::Image;
 use quire_engine::controller::image::acls::AclFilter;

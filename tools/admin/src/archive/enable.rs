@@ -45,7 +45,8 @@ pub(super) async fn run(client: &Client, args: &EnableArgs) -> Result<Exit, Fail
     }
     if !args.per_topic && default.as_deref() == Some("false") {
         output::note(&format!(
-            "only topics with {ENABLE}=true are archived, because the default is false; to archive all topics, repeat this command after: {}",
+            "only topics with {ENABLE}=true are archived, because the default is false; \
+             to archive all topics, repeat this command after: {}",
             advice!("cluster defaults --unset remote.storage.enable")
         ));
     }

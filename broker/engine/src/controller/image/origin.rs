@@ -84,7 +84,8 @@ impl Topic {
         }
     }
 
-    /// Replaces a stored origin. A topic without a stored origin stays without one, because a log must give the same image in every release.
+    /// Replaces a stored origin. A topic without a stored origin stays without one, because a log must give the same image in
+    /// every release.
     pub(super) fn replace_origin(&mut self, origin: Origin) {
         self.stored_origin = self.stored_origin.and(Some(origin));
     }
