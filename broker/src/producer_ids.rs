@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use quire_engine::controller::topics::restore::PRODUCER_IDS_SKIPPED;
 use quire_engine::controller::{Request, Response};
+use quire_host::metadata_log::Metadata;
 use quire_protocol::{BrokerId, ErrorCode, ProducerId};
 use quire_shard::error::RequestError;
-use quire_shard::metadata_log::Metadata;
 use tokio::sync::Mutex;
 
 pub(crate) struct ProducerIds {

@@ -7,6 +7,7 @@ use quire_engine::controller::{Refusal, Response};
 use quire_engine::group::CoordinatorError;
 use quire_engine::producer::SequenceError;
 use quire_engine::transaction::TransactionError;
+use quire_host::metadata_log::ProposeError;
 use quire_protocol::advice::Sentence;
 use quire_protocol::batch::ValidationError;
 use quire_protocol::condition::Conflict;
@@ -16,8 +17,6 @@ use quire_protocol::topic_config::KEY_INDEX;
 use quire_protocol::transaction::TransactionErrorKind;
 use quire_protocol::{ErrorCode, Offset, command, limits, sentence};
 use quire_storage::{AppendErrorKind, KeyLookupError, ReadError};
-
-use crate::metadata_log::ProposeError;
 
 /// The result of a request.
 pub type Result<T, E = RequestError> = std::result::Result<T, E>;

@@ -4,85 +4,27 @@
 //! blocking disk work to the flushers, and sends the replies that are due. Producers on one partition thus
 //! share a write and a sync, and a shard's state needs no lock.
 //!
-//! - From outside: `partitions` finds a partition's `handle`, which sends a `request` and gets a `reply`.
-//! - The loop: `event` lists the inputs, `router` delivers them, `doorbell` wakes the thread, `run` collects
-//!   them, [`Shard`] applies them.
-//! - One `partition`: `core` has its log and health, `leading` and `following` are its roles, `waiters` its
-//!   pending replies. Batches with a condition wait in `conditional` for a `key_lookup`. `producer_memory` bounds the
-//!   producer state of all partitions.
-//! - Other brokers: `replication` tracks followed leaders, `link` has the mailboxes of the streams, `credit` their flow control.
-//! - The disk: the threads of `flush` run each `task`, `scrubbing` looks for damage, `repair` fills the holes, `health` tracks whether
-//!   the broker can write, `salvage` rebuilds a log after an unclean election. Small syncs share a commit in the `journal_writer`, and
-//!   `journaling` wakes the logs that must sync their segments. `idle` decides on the checkpoints of idle logs, and `recovery_budget`
-//!   on those of busy ones.
-//! - The archive: `archived` applies its head, and `resuming` is the role of a new leader whose log does not continue it.
-//! - `assign` gives each partition its `assignment` from the metadata. `pool` starts and stops everything.
-//!
-//! The broker gives shards a [`clock`] and the [`metadata_log`], and passes each [`error`] on to its client. The active controller
-//! runs the [`catalog_writer`]. The crate is internal to the broker, and any release may change it.
+//! The crate's README has a picture of the loop, and says which folder has which subject. The crate is internal to the broker, and any
+//! release may change it.
 #![forbid(unsafe_code)]
 
-pub mod catalog_writer;
-pub mod clock;
 pub mod error;
-pub mod feed;
-pub mod metadata_log;
 // This is no feature, because tests that turn one on would compile the broker again.
 pub mod testing;
 
-mod admission;
-mod archived;
-mod assign;
-mod assignment;
-mod compacting;
-mod conditional;
-mod copying;
-mod core;
-mod credit;
-mod doorbell;
-mod event;
-mod fair_queue;
-mod flush;
-mod following;
-mod going_back;
+mod assigner;
+mod disk;
+mod event_loop;
+mod follower;
 mod handle;
-mod handover;
-mod health;
-mod idle;
-mod image_change;
-mod journal_writer;
-mod journaling;
-mod key_lookup;
-mod leading;
-mod linger;
+mod leader;
 mod link;
+mod maintenance;
 mod metrics;
-mod missing;
-mod pace;
 mod partition;
-mod partitions;
-mod pool;
-mod producer_memory;
-mod producers;
-mod recovery_budget;
-mod refill;
-mod removals;
-mod repair;
-mod replication;
-mod reply;
-mod request;
-mod resuming;
-mod router;
-mod run;
-mod salvage;
-mod scrubbing;
 mod slots;
-mod task;
-mod task_queue;
 #[cfg(test)]
 mod tests;
-mod unseen_epochs;
-mod waiters;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -90,48 +32,46 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quire_engine::Time;
-use quire_engine::replication::{Completeness, Progress};
-use quire_protocol::advice::Sentence;
-use quire_protocol::{BrokerId, ErrorCode, TopicId, TopicPartition, command, sentence};
+use quire_engine::replication::Progress;
+use quire_host::clock::Now;
+use quire_protocol::{BrokerId, TopicId, TopicPartition};
 use quire_storage::disk::Disk;
-use quire_storage::{CloseError, JobDone, OpenError, RecoveryReport, ResourceShortage, SpaceFloor};
-use tokio::sync::oneshot;
+use quire_storage::{JobDone, ResourceShortage, SpaceFloor};
 
-use crate::clock::Now;
-pub use crate::core::Limits;
+pub use crate::assigner::assignment::Assignment;
+pub use crate::assigner::{may_remove_replica, remove_topic};
+pub use crate::disk::health::DiskHealth;
+pub use crate::disk::health::{SlowDisk, WriteBlocker};
+pub use crate::disk::task::{OpenedLog, SalvageEnd, ScrubDone, ScrubStep, Task, TaskDone};
 use crate::error::RequestError;
+pub use crate::event_loop::event::{Closed, Event, FetchedFrames, Outcome, Outgoing, SlotProgress};
+pub use crate::event_loop::pool::{Shards, ShardsOptions};
+pub use crate::event_loop::router::Router;
+pub use crate::handle::lookup::LatePartitions;
+pub use crate::handle::lookup::Partitions;
+pub use crate::handle::not_leader_error;
+pub use crate::handle::reply::{OnceReply, ProduceReply, Reply, ReplyCollector};
+pub use crate::handle::request::{CopyContent, CopyReply, CopyRequest, Permit, ProduceRequest};
+pub use crate::handle::{PartitionHandle, PartitionRole, PartitionState, SharedPartition, Watermarks};
+pub use crate::leader::feed;
+pub use crate::leader::refill::fetch_refill;
+pub use crate::leader::resuming::{RefillData, RefillRequest};
+pub use crate::link::{Downlink, ForFollower, SlotMessage, Uplink};
+use crate::maintenance::compacting::CompactionPass;
+use crate::maintenance::idle::IdleLogs;
+use crate::maintenance::journaling::JournaledLogs;
+use crate::maintenance::producer_memory::{ProducerBudget, ProducerMemory};
+use crate::maintenance::recovery_budget::{RecoveryBacklog, RecoveryBudget};
+pub use crate::maintenance::scrubbing::ScrubOptions;
+use crate::maintenance::scrubbing::ScrubSchedule;
 pub use crate::metrics::ShardMetrics;
-pub use assign::{may_remove_replica, remove_topic};
-pub use assignment::Assignment;
-use compacting::CompactionPass;
-pub use event::{Closed, Event, FetchedFrames, Outcome, Outgoing, SlotProgress};
-pub use handle::not_leader_error;
-pub use handle::{PartitionHandle, PartitionRole, PartitionState, SharedPartition, Watermarks};
-pub use health::DiskHealth;
-pub use health::{SlowDisk, WriteBlocker};
-use idle::IdleLogs;
-use journaling::JournaledLogs;
-pub use link::{Downlink, ForFollower, SlotMessage, Uplink};
-use partition::{OpenedPartition, Partition};
-pub use partitions::LatePartitions;
-pub use partitions::Partitions;
-pub use pool::{Shards, ShardsOptions};
-use producer_memory::{ProducerBudget, ProducerMemory};
-use producers::LoadedProducers;
-use recovery_budget::{RecoveryBacklog, RecoveryBudget};
-pub use refill::fetch_refill;
-pub use repair::{Holes, RepairFrames};
-use replication::FollowedLeaders;
-pub use reply::{OnceReply, ProduceReply, Reply, ReplyCollector};
-pub use request::{CopyContent, CopyReply, CopyRequest, Permit, ProduceRequest};
-pub use resuming::{RefillData, RefillRequest};
-pub use router::Router;
-pub use scrubbing::ScrubOptions;
-use scrubbing::ScrubSchedule;
-pub use task::{OpenedLog, SalvageEnd, ScrubDone, ScrubStep, Task, TaskDone};
-
-/// The most logs whose retention one round checks, so that requests are served in between.
-const RETENTION_ROUND_LOGS: usize = 256;
+use crate::partition::Partition;
+use crate::partition::producers::LoadedProducers;
+pub use crate::partition::repair::{Holes, RepairFrames};
+pub use crate::partition::state::Limits;
+use crate::slots::Slot;
+use crate::slots::closing::{CloseReason, ShardShutdown, deleted_error};
+use crate::slots::replication::FollowedLeaders;
 
 /// The location of a broker's logs.
 #[derive(Debug, Clone)]
@@ -181,52 +121,6 @@ pub struct Shard {
     producer_memory: ProducerMemory,
     closing: Option<ShardShutdown>,
     metrics: Arc<ShardMetrics>,
-}
-
-#[derive(Debug)]
-enum Slot {
-    Opening {
-        shared: Arc<handle::SharedPartition>,
-        end: Option<CloseReason>,
-    },
-    Open {
-        partition: Box<Partition>,
-        end: Option<CloseReason>,
-    },
-    /// A disk I/O thread is closing the partition's log.
-    Closing {
-        shared: Arc<handle::SharedPartition>,
-    },
-    /// The partition's log could not be opened.
-    Failed {
-        shared: Arc<handle::SharedPartition>,
-        recovery: OpenRecovery,
-    },
-}
-
-/// How a log that could not be opened can be recovered.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum OpenRecovery {
-    /// Open it again later: the operating system failed, for example for lack of space or file descriptors.
-    Retry,
-    /// Create a new log, which is fetched from the leader or salvaged after an unclean election.
-    Replace,
-    /// The operator must act: the directory holds another partition's log.
-    Manual,
-}
-
-/// Why a partition is being closed.
-#[derive(Debug)]
-enum CloseReason {
-    /// It was deleted, moved to other brokers, or both. The senders are notified once no file is in use.
-    Remove(Vec<oneshot::Sender<()>>),
-    Close,
-}
-
-#[derive(Debug)]
-struct ShardShutdown {
-    done: Option<oneshot::Sender<Closed>>,
-    closed: Closed,
 }
 
 impl Shard {
@@ -480,17 +374,6 @@ impl Shard {
         }
     }
 
-    fn open(&mut self, shared: Arc<handle::SharedPartition>, tasks: &mut Vec<(TopicPartition, Task)>) {
-        let id = shared.id;
-        if self.closing.is_some() {
-            shared.publish_state(PartitionState::Closed);
-            return;
-        }
-        tasks.push((id, self.open_task(&shared)));
-        let earlier = self.slots.insert(id, Slot::Opening { shared, end: None });
-        assert!(earlier.is_none(), "a partition is assigned once");
-    }
-
     fn on_task_done(
         &mut self,
         now: Now,
@@ -520,371 +403,5 @@ impl Shard {
         self.mark_dirty(id);
         self.compact_next(now);
         self.update_leader_link(now, id);
-    }
-
-    fn on_log_opened(
-        &mut self,
-        now: Now,
-        id: TopicPartition,
-        opened: Result<OpenedLog, OpenError>,
-        tasks: &mut Vec<(TopicPartition, Task)>,
-    ) {
-        let Some(Slot::Opening { shared, end }) = self.slots.remove(&id) else {
-            unreachable!("only a partition being opened has its log opened");
-        };
-        let slot = match opened {
-            Ok(OpenedLog { log, report, producers, salvage }) => {
-                report_recovery(&shared, &report);
-                shared.unseen_epochs.on_opened(log.leader_epoch());
-                // A reopened log may have had no room to persist that it is suspect.
-                let is_suspect = report.is_suspect || shared.is_marked_suspect();
-                if is_suspect {
-                    shared.mark_suspect();
-                }
-                let broker = self.broker;
-                let limits = self.limits;
-                let metrics = self.metrics.clone();
-                let trust = match is_suspect {
-                    false => Completeness::Trusted,
-                    true if salvage.is_some() || !shared.is_replicated() => Completeness::Suspect,
-                    true => Completeness::Unreported(None),
-                };
-                let shortage = self.shortages.get(&id).copied();
-                let opened = OpenedPartition { log, producers, trust, shortage, salvage };
-                let mut partition = Box::new(Partition::open(now, broker, limits, shared, opened, metrics));
-                partition.check_producers_complete(now);
-                if let Some(end) = &end {
-                    partition.reject_writes(closing_error(end));
-                }
-                Slot::Open { partition, end }
-            }
-            Err(error) => {
-                let mut what = Sentence::new(&error);
-                let is_missing = matches!(error, OpenError::Missing { .. });
-                if is_missing {
-                    shared.mark_missing();
-                    if !shared.is_replicated() {
-                        let topic = shared.topic_name();
-                        let partition = id.partition;
-                        what = sentence!(
-                            "{what}. To accept the loss: {}",
-                            command!("topic elect {} --unclean {}", topic, partition)
-                        );
-                    }
-                }
-                let (failed, recovery) = match error {
-                    OpenError::Io { .. } => (PartitionState::Failed { what }, OpenRecovery::Retry),
-                    OpenError::Missing { .. }
-                    | OpenError::ManifestMissing { .. }
-                    | OpenError::ManifestDamaged { .. } => {
-                        (PartitionState::Lost { what }, OpenRecovery::Replace)
-                    }
-                    OpenError::WrongPartition { .. } => (PartitionState::Lost { what }, OpenRecovery::Manual),
-                };
-                // Logged once, however often the open is retried.
-                if *shared.state() != failed {
-                    if !is_missing {
-                        tracing::error!(partition = %shared, %error, "cannot open the partition's log");
-                    }
-                    shared.publish_state(failed);
-                }
-                match end {
-                    None => Slot::Failed { shared, recovery },
-                    Some(end) => {
-                        self.shortages.remove(&id);
-                        confirm_closed(end, &shared);
-                        return;
-                    }
-                }
-            }
-        };
-        self.slots.insert(id, slot);
-        // The metadata that allows a recovery may have arrived during the open.
-        self.on_open_failure(id, tasks);
-        self.mark_dirty(id);
-        self.update_leader_link(now, id);
-    }
-
-    /// Handles a log that could not be opened. The replica is reported as suspect while the controller counts on it. After that, or once
-    /// it is elected uncleanly, a new log replaces it.
-    fn on_open_failure(&mut self, id: TopicPartition, tasks: &mut Vec<(TopicPartition, Task)>) {
-        let Some(Slot::Failed { shared, recovery }) = self.slots.get(&id) else { return };
-        let shared = shared.clone();
-        let recovery = *recovery;
-        let assignment = shared.assignment();
-        let salvages = recovery == OpenRecovery::Replace
-            && assignment.leader == Some(self.broker)
-            && shared.accept_election(&assignment)
-            && assignment.election == assignment::Election::Unclean;
-        // The assignment names a leader only once the metadata has the current broker epoch.
-        if !salvages && (assignment.leader.is_none() || assignment.membership.replicas.len() < 2) {
-            return;
-        }
-        if assignment.is_counted && !salvages {
-            self.replication.report_suspect(id, assignment.leader_epoch);
-        } else if recovery == OpenRecovery::Replace {
-            if !shared.was_missing() {
-                tracing::warn!(
-                    partition = %shared,
-                    "replacing a log that cannot be opened: its segments are kept until the new log has passed them"
-                );
-            }
-            let disk = self.store.disk.clone();
-            let dir = self.store.partition_dir(id);
-            let options = self.open_options(&shared);
-            let readers = shared.reader();
-            let archived = assignment.refillable_offsets();
-            tasks
-                .push((id, Task::Replace { disk, dir, partition: id, options, readers, salvages, archived }));
-            self.slots.insert(id, Slot::Opening { shared, end: None });
-        }
-    }
-
-    /// Starts closing a partition. The first reason stays: a removal that arrives while the shard is closing
-    /// is not confirmed, and the next start performs it.
-    fn close_partition(&mut self, id: TopicPartition, ending: CloseReason) {
-        match self.slots.get_mut(&id) {
-            Some(Slot::Open { end: Some(first), .. } | Slot::Opening { end: Some(first), .. }) => {
-                if let (CloseReason::Remove(senders), CloseReason::Remove(more)) = (first, ending) {
-                    senders.extend(more);
-                }
-            }
-            Some(Slot::Open { partition, end }) => {
-                partition.reject_writes(closing_error(&ending));
-                if let CloseReason::Remove(_) = ending {
-                    partition.fail_pending(&deleted_error());
-                    partition.shared().publish_state(PartitionState::Closed);
-                }
-                *end = Some(ending);
-                self.mark_dirty(id);
-                self.detach_from_leader(id);
-            }
-            Some(Slot::Opening { end, .. }) => *end = Some(ending),
-            Some(Slot::Failed { shared, .. }) => {
-                confirm_closed(ending, shared);
-                self.slots.remove(&id);
-                self.shortages.remove(&id);
-            }
-            Some(Slot::Closing { .. }) => {}
-            None => confirm_removal(ending),
-        }
-    }
-
-    /// Reopens a log after a resource shortage. The failed files get no more appends or syncs: unsynced
-    /// records are rewritten to new files. The replica is suspect until it catches up. Reads continue.
-    fn reopen(&mut self, id: TopicPartition, tasks: &mut Vec<(TopicPartition, Task)>) {
-        let shared = self.take_open(id).shared().clone();
-        shared.mark_suspect();
-        tasks.push((id, self.open_task(&shared)));
-        self.slots.insert(id, Slot::Opening { shared, end: None });
-    }
-
-    /// Ends the role of an open partition whose log is about to be replaced, and takes it out of its slot.
-    fn take_open(&mut self, id: TopicPartition) -> Box<Partition> {
-        if let Some(Slot::Open { partition, .. }) = self.slots.get_mut(&id) {
-            partition.end_current_role();
-        }
-        self.detach_from_leader(id);
-        let Some(Slot::Open { partition, .. }) = self.slots.remove(&id) else {
-            unreachable!("the partition is open");
-        };
-        if let Some(scheduled) = partition.scheduled {
-            self.deadlines.remove(&(scheduled, id));
-        }
-        self.journaled.set_deadline(id, None);
-        self.backlog.set_bytes(id, 0);
-        partition.shared().publish_holes(Holes::default());
-        partition
-    }
-
-    /// Releases a closing partition that has no running job.
-    fn release_if_idle(&mut self, id: TopicPartition, tasks: &mut Vec<(TopicPartition, Task)>) {
-        let Some(Slot::Open { mut partition, end: Some(end) }) = self.slots.remove(&id) else {
-            unreachable!("only an open partition that is closing is released");
-        };
-        if let Some(scheduled) = partition.scheduled {
-            self.deadlines.remove(&(scheduled, id));
-        }
-        self.shortages.remove(&id);
-        self.backlog.set_bytes(id, 0);
-        partition.fail_pending(&closing_error(&end));
-        let shared = partition.shared().clone();
-        match end {
-            CloseReason::Remove(_) => {
-                drop(partition);
-                self.journaled.on_log_removed(id, tasks);
-                confirm_closed(end, &shared);
-            }
-            CloseReason::Close => {
-                self.journaled.set_deadline(id, None);
-                tasks.push((id, Task::Close(Box::new(partition.into_log()))));
-                self.slots.insert(id, Slot::Closing { shared });
-            }
-        }
-    }
-
-    fn close(&mut self, done: oneshot::Sender<Closed>) {
-        let held: Vec<TopicPartition> = self.slots.keys().copied().collect();
-        let is_to_close = |slot: &&Slot| match slot {
-            Slot::Opening { end, .. } | Slot::Open { end, .. } => end.is_none(),
-            Slot::Closing { .. } | Slot::Failed { .. } => false,
-        };
-        let partitions = self.slots.values().filter(is_to_close).count();
-        self.closing = Some(ShardShutdown { done: Some(done), closed: Closed { partitions, clean: 0 } });
-        for id in held {
-            self.close_partition(id, CloseReason::Close);
-        }
-    }
-
-    fn on_log_closed(&mut self, id: TopicPartition, result: &Result<(), CloseError>) {
-        let closed = match self.slots.remove(&id) {
-            Some(Slot::Closing { shared }) => {
-                shared.publish_state(PartitionState::Closed);
-                shared.to_string()
-            }
-            _ => id.to_string(),
-        };
-        match (result, &mut self.closing) {
-            (Ok(()), Some(closing)) => closing.closed.clean += 1,
-            (Ok(()), None) => {}
-            (Err(error), _) => {
-                tracing::warn!(partition = closed, %error, "the log was not closed cleanly and is recovered at the next start");
-            }
-        }
-    }
-
-    fn finish_close(&mut self) {
-        let Some(closing) = &mut self.closing else { return };
-        if !self.slots.is_empty() {
-            return;
-        }
-        if let Some(done) = closing.done.take() {
-            // The caller may have stopped waiting.
-            let _ = done.send(closing.closed);
-        }
-    }
-
-    /// Touches partitions whose deadline has passed. Periodically applies retention and retries failed logs.
-    fn run_timers(&mut self, now: Now, tasks: &mut Vec<(TopicPartition, Task)>) {
-        while let Some((due, id)) = self.deadlines.first().copied().filter(|(due, _)| *due <= now.time) {
-            self.deadlines.remove(&(due, id));
-            if let Some(Slot::Open { partition, .. }) = self.slots.get_mut(&id) {
-                partition.scheduled = None;
-            }
-            self.mark_dirty(id);
-        }
-        while let Some(id) = self.journaled.take_due(now.time) {
-            self.mark_dirty(id);
-        }
-        self.serve_due_idle_logs(now.time);
-        self.request_due_checkpoints(now.time);
-        if self.retention_due > now.time {
-            return;
-        }
-        if self.retention_pending.is_empty() {
-            self.retention_pending.extend(self.slots.keys().rev());
-            self.recount_producer_memory();
-            self.start_idle_check();
-        }
-        let due = self
-            .retention_pending
-            .split_off(self.retention_pending.len().saturating_sub(RETENTION_ROUND_LOGS));
-        for id in due.iter().rev() {
-            if matches!(self.slots.get(id), Some(Slot::Open { partition, end: None }) if partition.needs_reopen())
-            {
-                self.reopen(*id, tasks);
-            }
-        }
-        for id in due.iter().rev() {
-            let Some(slot) = self.slots.get_mut(id) else { continue };
-            match slot {
-                Slot::Open { partition, end: None } => {
-                    partition.apply_retention(now, &mut self.idle);
-                    if !std::mem::replace(&mut partition.is_touched, true) {
-                        self.touched.push(*id);
-                    }
-                }
-                Slot::Failed { shared, recovery: OpenRecovery::Retry } => {
-                    let shared = shared.clone();
-                    *slot = Slot::Opening { shared: shared.clone(), end: None };
-                    tasks.push((*id, self.open_task(&shared)));
-                }
-                Slot::Open { .. } | Slot::Opening { .. } | Slot::Closing { .. } | Slot::Failed { .. } => {}
-            }
-        }
-        if self.retention_pending.is_empty() {
-            self.retention_due = now.time + self.retention_interval;
-            self.compacting.start_pass(self.slots.keys().copied());
-            self.compact_next(now);
-            self.journaled.maintain(tasks);
-        }
-    }
-
-    fn open_task(&self, shared: &handle::SharedPartition) -> Task {
-        let readers = shared.reader();
-        Task::Open {
-            disk: self.store.disk.clone(),
-            dir: self.store.partition_dir(shared.id),
-            partition: shared.id,
-            is_held: shared.is_held || readers.is_some(),
-            options: self.open_options(shared),
-            readers,
-        }
-    }
-}
-
-fn deleted_error() -> RequestError {
-    RequestError::new(ErrorCode::UnknownTopic, "the topic was deleted")
-}
-
-fn closing_error(end: &CloseReason) -> RequestError {
-    match end {
-        CloseReason::Remove(_) => deleted_error(),
-        CloseReason::Close => RequestError::shutting_down(),
-    }
-}
-
-fn confirm_closed(end: CloseReason, shared: &handle::SharedPartition) {
-    shared.publish_state(PartitionState::Closed);
-    confirm_removal(end);
-}
-
-fn confirm_removal(end: CloseReason) {
-    if let CloseReason::Remove(senders) = end {
-        for done in senders {
-            // The assigner is waiting, unless the broker is shutting down.
-            let _ = done.send(());
-        }
-    }
-}
-
-fn report_recovery(partition: &handle::SharedPartition, report: &RecoveryReport) {
-    if let Some(damage) = &report.corruption {
-        let damage = damage.to_string();
-        match report.suspicion.is_damaged {
-            true => {
-                tracing::error!(%partition, damage, "the log is damaged: intact records can be read, and nothing is appended")
-            }
-            false => {
-                tracing::warn!(%partition, damage, "the log is damaged: this replica waits for its repair from another one")
-            }
-        }
-    }
-    if let Some(torn) = &report.torn_tail {
-        tracing::warn!(
-            %partition, offset = %torn.offset, bytes = torn.bytes, why = torn.why,
-            known_synced_to = %torn.synced_end, suspicion = torn.suspicion,
-            "the end of the log is not intact after an unclean stop, and is truncated: the cause is an interrupted write, or \
-             damage to acknowledged records"
-        );
-    }
-    if report.is_suspect && partition.is_replicated() {
-        let why = report.suspicion;
-        tracing::warn!(%partition, %why, "this replica may lack acknowledged records: it is suspect until it has caught up with a leader");
-    }
-    if !report.was_clean {
-        let frames = report.frames_scanned;
-        let bytes = report.bytes_scanned;
-        tracing::info!(%partition, frames, bytes, "the log was recovered");
     }
 }

@@ -13,7 +13,7 @@ use quire_protocol::sync::lock;
 use quire_protocol::{BrokerId, ErrorCode, LeaderEpoch, TopicPartition, limits};
 use tokio::sync::Notify;
 
-use crate::health::{DiskHealth, MeanTime};
+use crate::disk::health::{DiskHealth, MeanTime};
 
 /// The leader's end of a replicate stream, as shards see it.
 pub struct Downlink {
@@ -22,7 +22,7 @@ pub struct Downlink {
     wake: Notify,
     is_closed: AtomicBool,
     /// The leaders' waits for this follower's acknowledgements.
-    pub(super) waits: Arc<MeanTime>,
+    pub(crate) waits: Arc<MeanTime>,
 }
 
 /// A shard's message about a follow request.
@@ -81,24 +81,24 @@ impl Downlink {
         self.follower
     }
 
-    pub(super) fn send(&self, answer: SlotMessage) {
+    pub(crate) fn send(&self, answer: SlotMessage) {
         self.lock().answers.push(answer);
         self.wake.notify_one();
     }
 
-    pub(super) fn refuse(&self, follow: &Follow, code: ErrorCode) {
+    pub(crate) fn refuse(&self, follow: &Follow, code: ErrorCode) {
         let Follow { slot, partition, leader_epoch, .. } = *follow;
         let message = LeaderMessage::Refused { slot, code };
         self.send(SlotMessage { partition, leader_epoch, message });
     }
 
     /// Notes that a partition has changed. [`Downlink::flush`] must follow.
-    pub(super) fn mark_moved(&self, slot: u32) {
+    pub(crate) fn mark_moved(&self, slot: u32) {
         self.lock().moved.insert(slot);
     }
 
     /// Wakes the stream's task if partitions have changed.
-    pub(super) fn flush(&self) {
+    pub(crate) fn flush(&self) {
         if !self.lock().moved.is_empty() {
             self.wake.notify_one();
         }
@@ -172,7 +172,7 @@ struct ForLeader {
 }
 
 impl Uplink {
-    pub(super) fn new(leader: BrokerId) -> Uplink {
+    pub(crate) fn new(leader: BrokerId) -> Uplink {
         Uplink { leader, mailbox: Mutex::default(), wake: Notify::new() }
     }
 
@@ -181,13 +181,13 @@ impl Uplink {
         self.leader
     }
 
-    pub(super) fn send(&self, request: FollowerMessage) {
+    pub(crate) fn send(&self, request: FollowerMessage) {
         self.lock().requests.push(request);
         self.wake.notify_one();
     }
 
     /// Queues a progress report, merging it with an unsent one for the same slot. [`Uplink::flush`] must follow.
-    pub(super) fn queue_progress(&self, progress: Progress) {
+    pub(crate) fn queue_progress(&self, progress: Progress) {
         let mut mailbox = self.lock();
         let earlier = mailbox.progress.insert(progress.slot, progress);
         if let (Some(earlier), Some(entry)) = (earlier, mailbox.progress.get_mut(&progress.slot)) {
@@ -196,20 +196,20 @@ impl Uplink {
     }
 
     /// Wakes the stream's task if progress reports wait.
-    pub(super) fn flush(&self) {
+    pub(crate) fn flush(&self) {
         if !self.lock().progress.is_empty() {
             self.wake.notify_one();
         }
     }
 
     /// Sets whether the shard follows any partition at this leader. If not, no stream is needed.
-    pub(super) fn set_wanted(&self, is_wanted: bool) {
+    pub(crate) fn set_wanted(&self, is_wanted: bool) {
         self.lock().is_wanted = is_wanted;
         self.wake.notify_one();
     }
 
     /// Drops the messages for a stream that was closed.
-    pub(super) fn clear(&self) {
+    pub(crate) fn clear(&self) {
         let mut mailbox = self.lock();
         mailbox.requests.clear();
         mailbox.progress.clear();

@@ -9,12 +9,12 @@ use quire_engine::controller::mirrors::{MirrorRequest, StartMirror};
 use quire_engine::controller::{Controller, CreateTopic, Image, Level, RegisterBroker, Request, Response};
 use quire_engine::machine::ReplicatedMachine;
 use quire_engine::producer::UnknownProducerPolicy;
+use quire_host::metadata_log::{Metadata, ProposeError, Quorum};
 use quire_protocol::batch::{BatchBuilder, BatchHeader, Compression, Record};
 use quire_protocol::stream::Acks;
 use quire_protocol::{BrokerId, Timestamp, TopicId};
 use tokio::sync::{OwnedSemaphorePermit, mpsc, watch};
 
-use crate::metadata_log::{Metadata, ProposeError, Quorum};
 use crate::{PartitionHandle, ProduceReply, ProduceRequest};
 
 /// An in-memory controller that never fails, with one image for all brokers.

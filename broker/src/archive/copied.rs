@@ -6,10 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quire_base::tasks::{blocking, join_all};
+use quire_host::metadata_log::Metadata;
 use quire_protocol::advice::Sentence;
 use quire_protocol::rpc::peer::{ArchiveStatusRequest, request, response};
 use quire_protocol::{BrokerId, command, sentence};
-use quire_shard::metadata_log::Metadata;
 use tokio::time::sleep;
 
 use super::Archive;

@@ -8,10 +8,10 @@ use quire_archive::{Bucket, BucketErrorKind, BucketFuture, names};
 use quire_base::random::random;
 use quire_base::tasks::join_all;
 use quire_engine::controller::Request;
+use quire_host::metadata_log::Metadata;
 use quire_protocol::rpc::peer::{ArchiveProbeRequest, ArchiveProbeResponse, request, response};
 use quire_protocol::{BrokerId, ErrorCode, sentence};
 use quire_shard::error::{RequestError, Result};
-use quire_shard::metadata_log::Metadata;
 use tokio::time::timeout;
 
 use super::Archive;

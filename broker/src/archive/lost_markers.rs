@@ -8,14 +8,14 @@ use quire_archive::inventory::objects_in;
 use quire_archive::{ArchiveError, Bucket, load_footer, load_manifest};
 use quire_base::log_throttle::LogThrottle;
 use quire_engine::controller::image::mirrors::MirrorState;
+use quire_host::clock::Clock;
+use quire_host::metadata_log::Metadata;
 use quire_protocol::archive::ArchiveHead;
 use quire_protocol::batch::{Marker, ProducerIdentity};
 use quire_protocol::transaction::{OpenTransaction, TransactionNumber, TransactionOutcome};
 use quire_protocol::{Offset, limits};
 use quire_shard::PartitionHandle;
-use quire_shard::clock::Clock;
 use quire_shard::error::{RequestError, Result};
-use quire_shard::metadata_log::Metadata;
 use tokio::time::{sleep, timeout};
 
 use super::Archive;

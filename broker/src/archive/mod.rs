@@ -18,11 +18,11 @@ use std::time::Duration;
 
 use quire_archive::Bucket;
 use quire_base::tasks::spawn;
+use quire_host::catalog_writer::object_grace;
+use quire_host::clock::SystemClock;
 use quire_protocol::ErrorCode;
 use quire_protocol::archive_job::UploadLimits;
 use quire_shard::Partitions;
-use quire_shard::catalog_writer::object_grace;
-use quire_shard::clock::SystemClock;
 use quire_shard::error::{RequestError, Result};
 
 use crate::cluster::ClusterView;

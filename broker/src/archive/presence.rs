@@ -8,10 +8,10 @@ use quire_archive::{BucketError, names, users};
 use quire_base::random::random;
 use quire_base::threads;
 use quire_engine::archive::presence::PresenceWatch;
+use quire_host::clock::Clock;
+use quire_host::metadata_log::Metadata;
 use quire_protocol::archive::Renewal;
 use quire_protocol::{command, sentence};
-use quire_shard::clock::Clock;
-use quire_shard::metadata_log::Metadata;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quire_archive::Bucket;
-use quire_shard::metadata_log::Metadata;
+use quire_host::metadata_log::Metadata;
 use quire_shard::{Event, RefillData, RefillRequest, fetch_refill};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;

@@ -13,12 +13,12 @@ use quire_base::offload::offload;
 use quire_base::random::random;
 use quire_engine::controller::archive::HeadProposal;
 use quire_engine::controller::image::Topic;
+use quire_host::clock::Clock;
+use quire_host::metadata_log::Metadata;
 use quire_protocol::archive::ArchiveHead;
 use quire_protocol::sync::lock;
 use quire_protocol::{Offset, TopicPartition};
-use quire_shard::clock::Clock;
 use quire_shard::error::{RequestError, Result};
-use quire_shard::metadata_log::Metadata;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 

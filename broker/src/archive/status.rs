@@ -7,6 +7,9 @@ use std::time::Duration;
 use quire_base::tasks::join_all;
 use quire_engine::archive::{UploadCause, UploadProgress};
 use quire_engine::controller::Image;
+use quire_host::catalog_writer::outdated_advice;
+use quire_host::clock::Clock;
+use quire_host::metadata_log::Metadata;
 use quire_protocol::advice::{Advice, Sentence};
 use quire_protocol::rpc::peer::{
     ArchiveProgress, ArchiveStatusRequest, ArchiveStatusResponse, request, response,
@@ -15,9 +18,6 @@ use quire_protocol::{
     BrokerId, CollectBTree, ErrorCode, PartitionIndex, Timestamp, TopicId, TopicPartition, command, limits,
     sentence,
 };
-use quire_shard::catalog_writer::outdated_advice;
-use quire_shard::clock::Clock;
-use quire_shard::metadata_log::Metadata;
 use tokio::time::{sleep, timeout};
 
 use super::Archive;

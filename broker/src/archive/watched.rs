@@ -18,10 +18,10 @@ use bytes::Bytes;
 use quire_archive::{
     ArchiveError, Bucket, BucketError, BucketErrorKind, BucketFuture, catalog, names, users,
 };
+use quire_host::catalog_writer::{OUTDATED, is_ahead};
+use quire_host::metadata_log::Metadata;
 use quire_protocol::archive_job::UploadCause;
 use quire_protocol::sync::lock;
-use quire_shard::catalog_writer::{OUTDATED, is_ahead};
-use quire_shard::metadata_log::Metadata;
 
 use super::copied::COPIED;
 use crate::directory_mark::DirectoryMark;

@@ -18,9 +18,9 @@ use std::time::Duration;
 
 use metrics::{Counter, Gauge};
 use quire_base::log_throttle::LogThrottle;
+use quire_host::clock::{Clock, SystemClock};
 use quire_protocol::BrokerId;
 use quire_protocol::sync::lock;
-use quire_shard::clock::{Clock, SystemClock};
 use tokio::sync::Notify;
 use tokio::time::timeout;
 

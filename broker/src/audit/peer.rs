@@ -1,11 +1,11 @@
 //! Carries batches of audit records to the leader of `__quire_audit`, and appends them there.
 
 use bytes::Bytes;
+use quire_host::metadata_log::Metadata;
 use quire_protocol::rpc::peer::{AuditRequest, AuditResponse, request, response};
 use quire_protocol::{AUDIT_TOPIC, PartitionIndex, TopicPartition};
 use quire_shard::LatePartitions;
 use quire_shard::error::{RequestError, Result};
-use quire_shard::metadata_log::Metadata;
 
 use crate::cluster::ClusterView;
 use crate::peers::append::{append_as_leader, call_leader};

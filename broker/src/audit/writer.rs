@@ -9,11 +9,11 @@ use std::time::Duration;
 use quire_base::log_throttle::LogThrottle;
 use quire_base::threads;
 use quire_engine::controller::{CreateTopic, Request};
+use quire_host::metadata_log::Metadata;
 use quire_protocol::backoff::ExponentialBackoff;
 use quire_protocol::batch::{BatchBuilder, Compression, ProducerIdentity, Record};
 use quire_protocol::{AUDIT_TOPIC, CollectBTree, ErrorCode, ProducerEpoch, Sequence, limits};
 use quire_shard::error::{RequestError, Result};
-use quire_shard::metadata_log::Metadata;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 

@@ -7,9 +7,9 @@ use std::sync::Arc;
 use prost::Message;
 use quire_base::random::random;
 use quire_base::tasks::blocking;
+use quire_host::clock::{Clock, SystemClock};
 use quire_protocol::rpc::join::{Admission, Seed, Seeds};
 use quire_protocol::{BrokerId, limits};
-use quire_shard::clock::{Clock, SystemClock};
 use quire_storage::disk::Disk;
 use quire_storage::small_file::{self, Format, LoadError};
 

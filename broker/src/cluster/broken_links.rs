@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quire_engine::controller::image::BrokerState;
+use quire_host::metadata_log::Metadata;
 use quire_protocol::{BrokerId, CollectBTree, limits, sentence};
-use quire_shard::metadata_log::Metadata;
 
 use super::view::ClusterView;
 use crate::findings::{Finding, Reporter};

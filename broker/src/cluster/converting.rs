@@ -52,7 +52,7 @@ mod tests {
     use std::fs;
     use std::path::Path;
 
-    use quire_shard::clock::SystemClock;
+    use quire_host::clock::SystemClock;
     use quire_storage::disk::{CrashOptions, Disk, Fault, OpenMode, SimDisk, Survival};
     use quire_test_support::unpack_fixture;
 

@@ -7,13 +7,13 @@ use quire_base::RESOLVED_TARGET;
 use quire_engine::Time;
 use quire_engine::controller::brokers::clocks::ClockStatus;
 use quire_engine::controller::brokers::slowness::{Pace, Slowness};
+use quire_host::clock::{Clock, ClockSkew, Now, SystemClock};
+use quire_host::metadata_log::Metadata;
 use quire_protocol::rpc::peer::{
     self, ClockState, HeartbeatRequest, HeartbeatResponse, KnownBroker, request, response,
 };
 use quire_protocol::sync::lock;
 use quire_protocol::{BrokerId, Timestamp};
-use quire_shard::clock::{Clock, ClockSkew, Now, SystemClock};
-use quire_shard::metadata_log::Metadata;
 use quire_shard::{DiskHealth, WriteBlocker};
 use tokio::sync::watch;
 use tokio::time::Instant;

@@ -12,8 +12,8 @@ use std::time::Duration;
 
 use quire_base::tasks::join_all;
 use quire_engine::controller::image::{Partition, Topic};
+use quire_host::metadata_log::Metadata;
 use quire_protocol::{BrokerId, CollectBTree};
-use quire_shard::metadata_log::Metadata;
 use tokio::time::{Instant, sleep};
 
 use super::ClusterView;

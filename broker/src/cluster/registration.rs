@@ -11,9 +11,9 @@ use quire_base::RESOLVED_TARGET;
 use quire_base::random::random;
 use quire_base::tasks::blocking;
 use quire_engine::controller::{Level, Refusal, RegisterBroker, Request, Response};
+use quire_host::metadata_log::{Metadata, ProposeError};
 use quire_protocol::backoff::ExponentialBackoff;
 use quire_protocol::{BrokerId, ErrorCode, TopicPartition};
-use quire_shard::metadata_log::{Metadata, ProposeError};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use quire_host::metadata_log::Metadata;
 use quire_protocol::rpc::peer::{HeartbeatRequest, request, response};
-use quire_shard::metadata_log::Metadata;
 
 use super::ClusterView;
 

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use quire_engine::controller::brokers::slowness::{Measure, Pace, Slowness, TimesReport};
+use quire_host::metadata_log::Metadata;
 use quire_protocol::rpc::peer;
 use quire_protocol::{BrokerId, CollectBTree, sentence};
-use quire_shard::metadata_log::Metadata;
 
 use super::view::ClusterView;
 use crate::findings::Finding;

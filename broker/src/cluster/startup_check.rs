@@ -9,9 +9,9 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use quire_engine::controller::Refusal;
+use quire_host::metadata_log::ProposeError;
 use quire_protocol::BrokerId;
 use quire_protocol::rpc::peer::{HeartbeatRequest, KnownBroker, StartingBroker, request, response};
-use quire_shard::metadata_log::ProposeError;
 use tokio::time::{Instant, sleep};
 
 use super::{ClusterError, WaitLogger};

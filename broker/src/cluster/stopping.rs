@@ -1,7 +1,7 @@
 //! Controlled shutdown: hands over leaderships and the controller role, then closes the metadata log.
 
 use quire_engine::controller::Request;
-use quire_shard::metadata_log::Metadata;
+use quire_host::metadata_log::Metadata;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 

@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quire_base::tasks::join_all;
+use quire_host::metadata_log::Metadata;
 use quire_protocol::{BrokerId, CollectBTree, limits};
-use quire_shard::metadata_log::Metadata;
 use tokio::time::{Instant, sleep};
 
 use super::view::ClusterView;

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use quire_host::metadata_log::Metadata;
 use quire_protocol::{BrokerId, CollectBTree, sentence};
-use quire_shard::metadata_log::Metadata;
 use tokio::sync::watch;
 
 use super::catch_up::LastQuery;

@@ -10,8 +10,8 @@ use quire_engine::group::request::{
     Commit, CopyOffsets, HoldAction, HoldRequest, ResetOffsets, TransactionalCommit,
 };
 use quire_engine::group::{EvictedGroup, GroupSettings, Request, ShareRequest};
+use quire_host::clock::SystemClock;
 use quire_protocol::{OFFSETS_TOPIC, limits};
-use quire_shard::clock::SystemClock;
 
 use super::hosted::HostedCoordinator;
 use super::recent::{MemberTimeout, RecentEvents};

@@ -23,13 +23,13 @@ use quire_engine::Time;
 use quire_engine::group::coordinator::GroupMachine;
 use quire_engine::group::description::GroupOffsets;
 use quire_engine::group::{CoordinatorError, GroupSettings, Groups, Request, Response, UnstableOffset};
+use quire_host::clock::{Clock, SystemClock};
+use quire_host::metadata_log::Metadata;
 use quire_protocol::batch::Marker;
 use quire_protocol::cut::GroupCut;
 use quire_protocol::{BrokerId, ErrorCode, LeaderEpoch, PartitionIndex, TopicPartition, limits};
 use quire_shard::Partitions;
-use quire_shard::clock::{Clock, SystemClock};
 use quire_shard::error::{RequestError, Result};
-use quire_shard::metadata_log::Metadata;
 use tokio::time::timeout;
 
 use crate::shutdown::Stopping;

@@ -11,10 +11,10 @@ use quire_engine::controller::Image;
 use quire_engine::coordination::{
     AppendSerial, Command, Driver, Event, Input, KeyValue, LoadId, Now, Rejection, RequestId,
 };
+use quire_host::clock::{Clock, SystemClock, sleep_or_forever};
+use quire_host::metadata_log::Metadata;
 use quire_protocol::{LeaderEpoch, Offset, TopicPartition, limits};
-use quire_shard::clock::{Clock, SystemClock, sleep_or_forever};
 use quire_shard::error::RequestError;
-use quire_shard::metadata_log::Metadata;
 use quire_shard::{PartitionHandle, Partitions, ProduceReply, Watermarks};
 use tokio::sync::{mpsc, watch};
 

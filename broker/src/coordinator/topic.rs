@@ -3,9 +3,9 @@
 use quire_engine::controller::image::Topic;
 use quire_engine::controller::{CreateTopic, Request, Response};
 use quire_engine::coordination::offsets_topic_config;
+use quire_host::metadata_log::{Metadata, ProposeError};
 use quire_protocol::{ErrorCode, OFFSETS_TOPIC, PartitionIndex, TRANSACTIONS_TOPIC, limits};
 use quire_shard::error::{RequestError, Result};
-use quire_shard::metadata_log::{Metadata, ProposeError};
 
 /// Returns the partition for a group id or transactional id. Stored data depends on this mapping, so it must never change.
 pub(crate) fn partition_of(group: &str, partitions: usize) -> PartitionIndex {

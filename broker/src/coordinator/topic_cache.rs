@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex};
 
 use quire_engine::controller::Image;
 use quire_engine::group::Topics;
-use quire_shard::metadata_log::Metadata;
+use quire_host::metadata_log::Metadata;
 
 #[derive(Default)]
 pub(super) struct TopicCache(Mutex<(Arc<Image>, Arc<Topics>)>);

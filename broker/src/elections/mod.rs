@@ -12,6 +12,7 @@ use quire_base::tasks::{join_all, spawn};
 use quire_engine::controller::image::Partition;
 use quire_engine::controller::partitions::election::{self, UncleanElectionPlan};
 use quire_engine::controller::{Image, Request};
+use quire_host::metadata_log::Metadata;
 use quire_protocol::contents::LogContents;
 use quire_protocol::rpc::peer::{SurveyRequest, SurveyResponse, request, response};
 use quire_protocol::sync::lock;
@@ -19,7 +20,6 @@ use quire_protocol::{
     BrokerId, CollectBTree, ErrorCode, LeaderEpoch, PartitionIndex, TopicId, TopicPartition, limits,
 };
 use quire_shard::error::RequestError;
-use quire_shard::metadata_log::Metadata;
 use quire_shard::{LatePartitions, Partitions};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout};

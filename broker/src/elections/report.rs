@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use quire_engine::controller::Image;
 use quire_engine::controller::image::Topic;
+use quire_host::metadata_log::Metadata;
 use quire_protocol::{BrokerId, LeaderEpoch, TRANSACTIONS_TOPIC, TopicPartition};
-use quire_shard::metadata_log::Metadata;
 
 use crate::cluster::ClusterView;
 use crate::findings::Finding;

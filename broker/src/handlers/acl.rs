@@ -6,11 +6,11 @@ use std::sync::Arc;
 
 use quire_engine::controller::image::acls::{Acl, AclChange, Acls, Role, address_in};
 use quire_engine::controller::{Refusal, Request, check_acl_binding};
+use quire_host::metadata_log::ProposeError;
 use quire_protocol::acl::{AclBinding, PatternType, ResourceType};
 use quire_protocol::advice::Sentence;
 use quire_protocol::{CollectBTree, is_internal_topic, limits, sentence};
 use quire_shard::error::{RequestError, Result};
-use quire_shard::metadata_log::ProposeError;
 
 use super::access::{self, Operation, Requester, Resource};
 use super::caller::Caller;

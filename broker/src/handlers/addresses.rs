@@ -58,7 +58,7 @@ fn find_duplicates(brokers: &[&Broker]) -> Option<Finding> {
 mod tests {
     use quire_engine::controller::RegisterBroker;
     use quire_engine::controller::image::KafkaAddress;
-    use quire_shard::metadata_log::Metadata;
+    use quire_host::metadata_log::Metadata;
     use quire_shard::testing::{SharedMetadata, test_broker};
 
     use super::*;

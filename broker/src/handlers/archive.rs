@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use quire_engine::controller::{Image, Request, check_topic_name};
+use quire_host::metadata_log::ProposeError;
 use quire_protocol::{ErrorCode, PartitionIndex, TopicPartition};
 use quire_shard::error::{RequestError, Result};
-use quire_shard::metadata_log::ProposeError;
 
 use super::access::{self, Operation, Resource};
 use super::audit::PendingChange;

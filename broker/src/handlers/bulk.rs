@@ -1,7 +1,7 @@
 //! Paces changes of many permissions or quotas, whose audit records would otherwise overflow their queue.
 
 use quire_engine::controller::{Request, Response};
-use quire_shard::metadata_log::ProposeError;
+use quire_host::metadata_log::ProposeError;
 
 use super::caller::Caller;
 use super::topics;

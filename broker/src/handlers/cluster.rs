@@ -8,12 +8,12 @@ use quire_engine::controller::brokers::removal;
 use quire_engine::controller::image::{BrokerState, Partition, Topic};
 use quire_engine::controller::partitions::rebalance;
 use quire_engine::controller::{Reassign, Refusal, Request, Response};
+use quire_host::metadata_log::ProposeError;
 use quire_protocol::{
     BrokerId, CollectBTree, ErrorCode, PartitionIndex, TopicPartition, command, is_internal_topic, limits,
     sentence,
 };
 use quire_shard::error::{RequestError, Result, unexpected_response};
-use quire_shard::metadata_log::ProposeError;
 
 use super::access::{self, Operation, Resource};
 use super::caller::Caller;

@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use quire_base::budget::Budget;
 use quire_engine::controller::Image;
+use quire_host::clock::SystemClock;
+use quire_host::metadata_log::{Metadata, ProposalThrottle};
 use quire_protocol::limits;
 use quire_shard::Partitions;
-use quire_shard::clock::SystemClock;
-use quire_shard::metadata_log::{Metadata, ProposalThrottle};
 use tokio::sync::{Mutex, Semaphore, watch};
 
 use super::consumer_group::PATTERN_MATCHERS;

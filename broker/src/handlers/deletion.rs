@@ -11,11 +11,11 @@ use quire_engine::controller::topics::deleted_replicas;
 use quire_engine::controller::topics::soft_deletion::DeletionRequest;
 use quire_engine::controller::topics::undeletion::{SetAside, Undelete};
 use quire_engine::controller::{Image, Refusal, Request, Response};
+use quire_host::metadata_log::ProposeError;
 use quire_protocol::{
     BrokerId, CollectBTree, ErrorCode, SET_ASIDE_INFIX, TopicId, is_internal_topic, limits,
 };
 use quire_shard::error::{RequestError, Result, unexpected_response};
-use quire_shard::metadata_log::ProposeError;
 use tokio::time::timeout;
 
 use super::access::{self, Operation, Resource};

@@ -1,11 +1,11 @@
 //! Aborts a transaction in one partition, without its coordinator. An unclean election can lose a marker, and nothing else ends the
 //! transaction then.
 
+use quire_host::clock::Clock;
 use quire_protocol::batch::{Marker, ProducerIdentity};
 use quire_protocol::transaction::{TransactionErrorKind, TransactionNumber, TransactionOutcome};
 use quire_protocol::{ErrorCode, TopicPartition, command, limits, sentence};
 use quire_shard::PartitionHandle;
-use quire_shard::clock::Clock;
 use quire_shard::error::{RequestError, Result};
 use tokio::time::timeout;
 

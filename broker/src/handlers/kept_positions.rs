@@ -159,7 +159,7 @@ impl Report {
 
 #[cfg(test)]
 mod tests {
-    use quire_shard::metadata_log::Metadata;
+    use quire_host::metadata_log::Metadata;
     use quire_shard::testing::SharedMetadata;
 
     use super::*;

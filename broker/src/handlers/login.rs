@@ -10,10 +10,10 @@ use quire_engine::controller::image::logins::{
     IssuedCertificate, LoginRequest, ScramCredential, ScramMechanism, Series, User, UserChange,
 };
 use quire_engine::controller::{Image, Request, check_outside_principal};
+use quire_host::metadata_log::Metadata;
 use quire_protocol::stream::PASSWORD_REVOKED;
 use quire_protocol::{Timestamp, limits};
 use quire_shard::error::Result;
-use quire_shard::metadata_log::Metadata;
 use rustls_pki_types::{CertificateDer, UnixTime};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout;

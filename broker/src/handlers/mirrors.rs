@@ -8,10 +8,10 @@ use quire_engine::controller::image::Topic;
 use quire_engine::controller::image::mirrors::MirrorState;
 use quire_engine::controller::mirrors::{MirrorRequest, StartMirror};
 use quire_engine::controller::{Request, check_topic_name};
+use quire_host::metadata_log::ProposeError;
 use quire_protocol::advice::Sentence;
 use quire_protocol::{ErrorCode, PartitionIndex, command, sentence};
 use quire_shard::error::{RequestError, Result};
-use quire_shard::metadata_log::ProposeError;
 use tokio::time::Instant;
 
 use super::access::{self, Operation, Resource};

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quire_base::tasks::spawn_blocking;
+use quire_host::clock::{Clock, SystemClock};
 use quire_protocol::frame::FrameHeader;
 use quire_protocol::transaction::{IsolationLevel, OpenTransaction};
 use quire_protocol::{ErrorCode, LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition};
-use quire_shard::clock::{Clock, SystemClock};
 use quire_shard::error::{RequestError, Result};
 use quire_shard::{PartitionHandle, not_leader_error};
 use quire_storage::{ReadError, Residency};

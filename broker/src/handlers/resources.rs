@@ -5,9 +5,9 @@ use std::time::Duration;
 use quire_base::tasks::blocking;
 use quire_engine::controller::Image;
 use quire_engine::controller::brokers::usage::DiskSpace;
+use quire_host::clock::Clock;
 use quire_protocol::{BrokerId, Timestamp, command, limits, sentence};
 use quire_shard::WriteBlocker;
-use quire_shard::clock::Clock;
 
 use super::addresses;
 use super::context::Context;

@@ -8,11 +8,11 @@ use quire_engine::controller::brokers::rolling;
 use quire_engine::controller::brokers::usage::DiskSpace;
 use quire_engine::controller::image::Image;
 use quire_engine::controller::image::events::Event;
+use quire_host::metadata_log::Quorum;
 use quire_protocol::advice::Sentence;
 use quire_protocol::topic_config::Sync;
 use quire_protocol::{BrokerId, CollectBTree, PartitionIndex, TopicPartition, command, sentence};
 use quire_shard::error::{RequestError, Result};
-use quire_shard::metadata_log::Quorum;
 
 use super::access::{self, Operation, Resource};
 use super::caller::Caller;

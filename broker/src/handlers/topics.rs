@@ -7,9 +7,9 @@ use quire_engine::SplitMix64;
 use quire_engine::controller::image::Topic;
 use quire_engine::controller::{AlterTopic, Controller, CreateTopic, Image, Request, Response};
 use quire_engine::machine::ReplicatedMachine;
+use quire_host::metadata_log::ProposeError;
 use quire_protocol::{BrokerId, ErrorCode, Timestamp, TopicId, limits};
 use quire_shard::error::{RequestError, unexpected_response};
-use quire_shard::metadata_log::ProposeError;
 use tokio::time::timeout;
 
 use super::access::{self, Operation, Resource};

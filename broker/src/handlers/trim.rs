@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use quire_base::tasks::join_all;
 use quire_engine::controller;
+use quire_host::metadata_log::ProposeError;
 use quire_protocol::{ErrorCode, Offset, PartitionIndex, TopicId, TopicPartition, limits};
 use quire_shard::PartitionHandle;
 use quire_shard::error::{RequestError, Result};
-use quire_shard::metadata_log::ProposeError;
 use tokio::time::{Instant, timeout};
 
 use super::access::{self, Operation};

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use quire_base::tasks::blocking;
 use quire_engine::controller::image::mirrors::MirrorState;
+use quire_host::metadata_log::Metadata;
 use quire_protocol::batch::BatchHeader;
 use quire_protocol::frame::{self, FrameHeader};
 use quire_protocol::sync::lock;
@@ -14,7 +15,6 @@ use quire_protocol::transaction::IsolationLevel;
 use quire_protocol::{LeaderEpoch, Offset, TopicPartition};
 use quire_shard::PartitionHandle;
 use quire_shard::error::{RequestError, Result};
-use quire_shard::metadata_log::Metadata;
 use quire_storage::{LogReader, ReadError};
 use tokio::time::Instant;
 

@@ -11,9 +11,9 @@ use quire_engine::controller::mirrors::MirrorRequest;
 use quire_engine::mirror::reconcile::SourceTopics;
 use quire_engine::mirror::settings::find_differences;
 use quire_engine::mirror::{SourceIdentity, find_mismatch};
+use quire_host::metadata_log::{Metadata, ProposeError};
 use quire_protocol::advice::Sentence;
 use quire_protocol::{CollectBTree, TopicId, sentence};
-use quire_shard::metadata_log::{Metadata, ProposeError};
 use tokio::time::{Instant, sleep};
 
 use super::admin::{MirrorAdmin, active_sources, topic_names};

@@ -23,9 +23,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use quire_engine::mirror::CopyProgress;
+use quire_host::clock::SystemClock;
 use quire_protocol::{CollectBTree, TopicPartition};
 use quire_shard::Partitions;
-use quire_shard::clock::SystemClock;
 
 use crate::archive::reader::ArchiveReader;
 use crate::cluster::ClusterView;

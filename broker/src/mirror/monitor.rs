@@ -7,9 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quire_engine::controller::image::Topic;
+use quire_host::clock::Clock;
+use quire_host::metadata_log::Metadata;
 use quire_protocol::{BrokerId, CollectBTree, TopicPartition, command, sentence};
-use quire_shard::clock::Clock;
-use quire_shard::metadata_log::Metadata;
 use tokio::time::{Instant, sleep};
 
 use super::admin::{MirrorAdmin, active_sources, missing_section};

@@ -8,6 +8,8 @@ use quire_base::tasks::join_all;
 use quire_engine::controller::image::{Partition, Topic};
 use quire_engine::mirror::CopyProgress;
 use quire_engine::mirror::promotion::LocalCopy;
+use quire_host::clock::Clock;
+use quire_host::metadata_log::Metadata;
 use quire_protocol::advice::{Advice, Sentence};
 use quire_protocol::rpc::peer::{
     MirrorLeadership, MirrorPointStatus, MirrorProgress, MirrorSourceStatus, MirrorStatusRequest,
@@ -18,8 +20,6 @@ use quire_protocol::{
     BrokerId, CollectBTree, ErrorCode, LeaderEpoch, Offset, PartitionIndex, TopicId, TopicPartition, limits,
     sentence,
 };
-use quire_shard::clock::Clock;
-use quire_shard::metadata_log::Metadata;
 
 use super::admin::{MirrorAdmin, missing_section};
 use crate::peers::{failure, request_kind};

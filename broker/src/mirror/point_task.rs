@@ -14,10 +14,10 @@ use quire_engine::controller::{Image, Request};
 use quire_engine::restore_point::{
     CopiedEnd, PlannedPoints, PointStatus, PointTracker, follows_points, wait_for_new_topics,
 };
+use quire_host::clock::Clock;
+use quire_host::metadata_log::{Metadata, ProposeError};
 use quire_protocol::sync::lock;
 use quire_protocol::{CollectBTree, Offset, TopicId, limits};
-use quire_shard::clock::Clock;
-use quire_shard::metadata_log::{Metadata, ProposeError};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::Mirrors;

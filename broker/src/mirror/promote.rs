@@ -15,10 +15,10 @@ use quire_engine::controller::mirrors::MirrorRequest;
 use quire_engine::mirror::promotion::{Obstacle, SourceLogBounds, TopicSurvey, check_promotion};
 use quire_engine::mirror::reconcile::SourceTopics;
 use quire_engine::mirror::settings::find_differences;
+use quire_host::metadata_log::Metadata;
 use quire_protocol::advice::Sentence;
 use quire_protocol::{CollectBTree, Offset, PartitionIndex, TopicId, command, limits, sentence};
 use quire_shard::error::{RequestError, Result};
-use quire_shard::metadata_log::Metadata;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::admin::{MirrorAdmin, TopicSelection, copying_by_source, not_possible, topic_names};

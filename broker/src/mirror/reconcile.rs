@@ -8,10 +8,10 @@ use quire_base::tasks::join_all;
 use quire_engine::controller::mirrors::MirrorRequest;
 use quire_engine::controller::{Request, check_topic_name};
 use quire_engine::mirror::reconcile::{Addition, SourceTopics};
+use quire_host::metadata_log::Metadata;
 use quire_protocol::advice::Sentence;
 use quire_protocol::{CollectBTree, sentence};
 use quire_shard::error::Result;
-use quire_shard::metadata_log::Metadata;
 
 use super::admin::{MirrorAdmin, TopicSelection, not_possible};
 use super::source::{Source, SourceError, SourceMetadata};

@@ -9,12 +9,12 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use quire_engine::controller::image::Topic;
 use quire_engine::controller::image::mirrors::MirrorState;
 use quire_engine::controller::mirrors::StartMirror;
+use quire_host::metadata_log::Metadata;
 use quire_protocol::advice::Sentence;
 use quire_protocol::rpc::catalog::{PromotedPartition, Promotion};
 use quire_protocol::rpc::peer::{LogPosition, ReturnSurveyRequest, ReturnSurveyResponse, request, response};
 use quire_protocol::{ErrorCode, Offset, PartitionIndex, TopicId, TopicPartition, command, limits, sentence};
 use quire_shard::error::{RequestError, Result};
-use quire_shard::metadata_log::Metadata;
 
 use super::admin::MirrorAdmin;
 use super::source::{OffsetSpec, ResponseError};

@@ -3,9 +3,9 @@
 use quire_engine::controller::CreateTopic;
 use quire_engine::controller::image::mirrors::MirrorState;
 use quire_engine::controller::mirrors::StartMirror;
+use quire_host::metadata_log::Metadata;
 use quire_protocol::{CollectBTree, command, is_internal_topic, sentence};
 use quire_shard::error::{RequestError, Result};
-use quire_shard::metadata_log::Metadata;
 
 use super::admin::{MirrorAdmin, TopicSelection, not_possible};
 use super::returning::ReturnStep;

@@ -8,10 +8,10 @@ use quire_engine::controller::image::mirrors::{MirrorState, PartitionMirror, Top
 use quire_engine::controller::image::{Partition, Topic};
 use quire_engine::mirror::promotion::LocalCopy;
 use quire_engine::mirror::settings::find_size_excess;
+use quire_host::clock::Clock;
+use quire_host::metadata_log::Metadata;
 use quire_protocol::advice::Sentence;
 use quire_protocol::{BrokerId, Offset, PartitionIndex};
-use quire_shard::clock::Clock;
-use quire_shard::metadata_log::Metadata;
 
 use super::admin::MirrorAdmin;
 use super::groups::GroupCopyStatus;

@@ -9,9 +9,9 @@ use quire_engine::controller::Request;
 use quire_engine::controller::image::Topic;
 use quire_engine::controller::mirrors::MirrorRequest;
 use quire_engine::mirror::{SourceIdentity, find_mismatch};
+use quire_host::metadata_log::{Metadata, ProposeError};
 use quire_protocol::advice::Sentence;
 use quire_protocol::{CollectBTree, TopicId, sentence};
-use quire_shard::metadata_log::{Metadata, ProposeError};
 
 use super::admin::{MirrorAdmin, copying_by_source, topic_names};
 

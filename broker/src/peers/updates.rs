@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use quire_engine::controller::Image;
+use quire_host::metadata_log::Metadata;
 use quire_protocol::{BrokerId, CollectBTree};
-use quire_shard::metadata_log::Metadata;
 
 use super::Peers;
 use crate::config::HostPort;

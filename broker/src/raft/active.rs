@@ -17,8 +17,8 @@ use quire_engine::controller::partitions::preferred::{self, ElectionRateLimit, P
 use quire_engine::controller::proposals::RaftTerm;
 use quire_engine::controller::{Image, Record, Request};
 use quire_engine::machine::EventMachine;
+use quire_host::clock::sleep_or_forever;
 use quire_protocol::{BrokerId, CollectBTree, Timestamp, limits};
-use quire_shard::clock::sleep_or_forever;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 

@@ -9,8 +9,8 @@ use quire_engine::controller::proposals::{
     Action, Entry, Input, Position, ProposalError, ProposalId, Proposals, RaftTerm,
 };
 use quire_engine::controller::{Conflict, Image, Request, Response};
+use quire_host::clock::Clock;
 use quire_protocol::{BrokerId, limits};
-use quire_shard::clock::Clock;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::active::RegistrationIndexes;

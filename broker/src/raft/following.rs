@@ -5,9 +5,9 @@
 
 use openraft::errors::RaftError;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+use quire_host::metadata_log::Quorum;
 use quire_protocol::BrokerId;
 use quire_protocol::sync::lock;
-use quire_shard::metadata_log::Quorum;
 use tokio::time::{Instant, sleep};
 
 use super::types::{LogId, Types, Vote};

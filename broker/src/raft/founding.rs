@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::errors::{InitializeError, RaftError};
+use quire_host::metadata_log::ProposeError;
 use quire_protocol::CollectBTree;
-use quire_shard::metadata_log::ProposeError;
 
 use super::{Node, RaftMetadata};
 

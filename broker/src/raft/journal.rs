@@ -17,11 +17,11 @@ use openraft::storage::IOFlushed;
 use prost::Message;
 use quire_base::RESOLVED_TARGET;
 use quire_base::threads;
+use quire_host::clock::{Clock, Now};
 use quire_protocol::batch::{self, BatchBuilder, BatchHeader, Compression, Records, TimestampType};
 use quire_protocol::frame::{self, FrameHeader};
 use quire_protocol::rpc::raft as wire;
 use quire_protocol::{LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition, limits};
-use quire_shard::clock::{Clock, Now};
 use quire_storage::{
     AppendContext, AppendErrorKind, CloseError, JobOptions, Log, LogOptions, NewBatch, OpenError,
     RecoveryReport, Residency, probe_disk_space, shortage_of,

@@ -12,9 +12,9 @@ use quire_engine::Time;
 use quire_engine::controller::brokers::usage::Usage;
 use quire_engine::controller::partitions::rebuild::{self, FencedSince, Plan, RebuildBlocker};
 use quire_engine::controller::{Image, Request};
+use quire_host::metadata_log::Metadata;
 use quire_protocol::advice::Sentence;
 use quire_protocol::{BrokerId, CollectBTree, TopicPartition, command, sentence};
-use quire_shard::metadata_log::Metadata;
 use tokio::time::{Instant, sleep};
 
 use crate::cluster::ClusterView;

@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex};
 
 use bytes::{BufMut, Bytes, BytesMut};
 use quinn::{RecvStream, SendStream};
+use quire_host::metadata_log::Metadata;
 use quire_protocol::backoff::ExponentialBackoff;
 use quire_protocol::frame::{FrameError, FrameSeed};
 use quire_protocol::replicate::{FollowerMessage, LeaderMessage};
@@ -15,7 +16,6 @@ use quire_protocol::stream::StreamError;
 use quire_protocol::stream::StreamKind;
 use quire_protocol::sync::lock;
 use quire_protocol::{TopicPartition, limits};
-use quire_shard::metadata_log::Metadata;
 use quire_shard::{Event, FetchedFrames, Router, Uplink};
 use tokio::io::{AsyncReadExt, BufReader};
 

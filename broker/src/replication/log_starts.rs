@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use quire_base::tasks::join_all;
+use quire_host::metadata_log::Metadata;
 use quire_protocol::rpc::peer::{LogStartsRequest, LogStartsResponse, request, response};
 use quire_protocol::{BrokerId, Offset, PartitionIndex, TopicId, TopicPartition};
-use quire_shard::metadata_log::Metadata;
 use quire_shard::{LatePartitions, Partitions};
 use tokio::time::{Instant, sleep, timeout_at};
 

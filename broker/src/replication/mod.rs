@@ -17,8 +17,8 @@ use std::sync::Arc;
 
 use futures_util::FutureExt;
 use quire_base::tasks::spawn;
+use quire_host::metadata_log::Metadata;
 use quire_protocol::{BrokerId, LeaderEpoch, TopicPartition};
-use quire_shard::metadata_log::Metadata;
 use quire_shard::{Outgoing, Partitions};
 use tokio::sync::mpsc;
 use tokio::task::{JoinHandle, JoinSet};

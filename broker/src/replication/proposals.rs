@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use quire_engine::controller::{ChangeInSync, Image, Request, Response};
 use quire_engine::replication::{Handover, IsrProposal};
+use quire_host::metadata_log::{Metadata, ProposeError};
 use quire_protocol::{BrokerId, LeaderEpoch, TopicPartition};
-use quire_shard::metadata_log::{Metadata, ProposeError};
 use quire_shard::{Assignment, Event, Outcome, Router};
 
 /// Minimum time between two reports that one replica may lack committed records.

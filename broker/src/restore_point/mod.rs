@@ -11,9 +11,9 @@ mod uploads;
 
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 
+use quire_host::clock::SystemClock;
 use quire_protocol::{Offset, TopicPartition};
 use quire_shard::Partitions;
-use quire_shard::clock::SystemClock;
 use tokio::sync::watch;
 use tokio::time::Instant;
 

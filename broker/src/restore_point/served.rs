@@ -7,13 +7,13 @@ use std::time::Duration;
 use prost::Message;
 use quire_base::tasks::spawn;
 use quire_engine::restore_point::{POINT_TIME_MAX, plan_for_standby, point_for_standby, select_requested};
+use quire_host::clock::Clock;
+use quire_host::metadata_log::Metadata;
 use quire_protocol::cut::SourcePoint;
 use quire_protocol::rpc::peer::{SourcePointRequest, SourcePointResponse, request, response};
 use quire_protocol::sync::lock;
 use quire_protocol::{CollectBTree, TopicId, limits};
-use quire_shard::clock::Clock;
 use quire_shard::error::{RequestError, Result};
-use quire_shard::metadata_log::Metadata;
 use tokio::time::{Instant, sleep_until};
 
 use super::error::TakeError;

@@ -10,13 +10,13 @@ use quire_base::tasks::blocking;
 use quire_engine::controller::Image;
 use quire_engine::controller::image::mirrors::PointEnd;
 use quire_engine::restore_point::{PointId, PointPlan, PointStep, binding_point};
+use quire_host::clock::Clock;
+use quire_host::metadata_log::Metadata;
 use quire_protocol::batch::TransactionTracker;
 use quire_protocol::cut::{Cut, CutNotes, PartitionCut};
 use quire_protocol::rpc::peer::CutResponse;
 use quire_protocol::{BrokerId, CollectBTree, LeaderEpoch, TopicPartition, frame};
-use quire_shard::clock::Clock;
 use quire_shard::error::{RequestError, Result};
-use quire_shard::metadata_log::Metadata;
 use quire_storage::LogReader;
 
 use super::error::{CallError, TakeError};

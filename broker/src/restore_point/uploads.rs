@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use quire_engine::restore_point::Leaderships;
+use quire_host::metadata_log::Metadata;
 use quire_protocol::TopicPartition;
 use quire_shard::error::{RequestError, Result};
-use quire_shard::metadata_log::Metadata;
 use tokio::time::{timeout, timeout_at};
 
 use super::RestorePoints;

@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use quire_base::tasks::blocking;
 use quire_engine::controller::{Image, Request};
-use quire_shard::clock::SystemClock;
-use quire_shard::metadata_log::{Metadata, ProposeError};
+use quire_host::clock::SystemClock;
+use quire_host::metadata_log::{Metadata, ProposeError};
 use quire_storage::disk::{Disk, OsDisk};
 
 use super::error::StartError;

@@ -7,8 +7,8 @@ use quire_engine::controller::brokers::usage::DiskSpace;
 use quire_engine::controller::image::Topic;
 use quire_engine::controller::topics::soft_deletion::DeletionRequest;
 use quire_engine::controller::{Image, Request};
+use quire_host::clock::Clock;
 use quire_protocol::{Timestamp, TopicId};
-use quire_shard::clock::Clock;
 
 use crate::handlers::context::Context;
 use crate::handlers::{describe, resources};

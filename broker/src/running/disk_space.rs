@@ -9,9 +9,9 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use quire_base::tasks::{blocking, spawn, spawn_blocking};
+use quire_host::metadata_log::Metadata;
 use quire_protocol::BrokerId;
 use quire_protocol::sync::lock;
-use quire_shard::metadata_log::Metadata;
 use quire_storage::disk::{Disk, OpenMode};
 use quire_storage::{FloorLevels, SpaceFloor};
 

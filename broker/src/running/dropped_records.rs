@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use quire_host::metadata_log::Metadata;
 use quire_shard::Partitions;
-use quire_shard::metadata_log::Metadata;
 use tokio::time::sleep;
 
 use crate::cluster::ClusterView;

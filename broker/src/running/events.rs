@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quire_engine::controller::Request;
-use quire_shard::metadata_log::Metadata;
+use quire_host::metadata_log::Metadata;
 use tokio::time::sleep;
 
 use crate::cluster::ClusterView;

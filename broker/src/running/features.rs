@@ -5,8 +5,8 @@ use std::sync::{Arc, OnceLock};
 use quire_base::threads::spawn_task;
 use quire_engine::controller::Image;
 use quire_engine::group::GroupSettings;
+use quire_host::metadata_log::Metadata;
 use quire_shard::LatePartitions;
-use quire_shard::metadata_log::Metadata;
 
 use super::opening::OpenStorage;
 use crate::archive::reader::ArchiveReader;

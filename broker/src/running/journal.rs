@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use quire_base::tasks::{blocking, spawn_blocking};
 use quire_engine::controller::Image;
+use quire_host::metadata_log::Metadata;
 use quire_protocol::{BrokerId, sentence};
 use quire_shard::ShardMetrics;
-use quire_shard::metadata_log::Metadata;
 use quire_storage::disk::{Disk, OpenMode};
 use quire_storage::{Journal, JournalOptions};
 

@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use quire_engine::controller::Image;
+use quire_host::metadata_log::Metadata;
 use quire_protocol::{BrokerId, TRANSACTIONS_TOPIC};
-use quire_shard::metadata_log::Metadata;
 use quire_storage::disk::{Disk, OpenMode};
 
 use crate::cluster::ClusterView;

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Result, bail};
+use quire_host::clock::SystemClock;
 use quire_protocol::BrokerId;
-use quire_shard::clock::SystemClock;
 use quire_storage::disk::OsDisk;
 use quire_test_support::unpack_fixture;
 use tokio::runtime::Handle;

@@ -10,12 +10,12 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use quire_engine::controller::brokers::slowness::SlownessLimits;
 use quire_engine::controller::{AlterTopic, CreateTopic, Image, RegisterBroker, Request, Response};
+use quire_host::clock::SystemClock;
+use quire_host::metadata_log::Metadata;
 use quire_protocol::stream::Acks;
 use quire_protocol::{
     BrokerId, ErrorCode, LeaderEpoch, Offset, PartitionIndex, TopicId, TopicPartition, limits,
 };
-use quire_shard::clock::SystemClock;
-use quire_shard::metadata_log::Metadata;
 use quire_shard::testing::{produce_request, test_batch};
 use quire_shard::{Closed, PartitionHandle, ScrubOptions, ShardMetrics, Shards, ShardsOptions};
 use quire_storage::disk::{Disk, OpenMode, Operation, SimDisk};

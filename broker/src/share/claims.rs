@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use quire_base::threads::spawn_task;
 use quire_engine::share::{Claim, LastDeliveries};
+use quire_host::clock::Clock;
 use quire_protocol::rpc::peer::{LastDeliveryRequest, LastDeliveryResponse, request, response};
 use quire_protocol::{PartitionIndex, TopicId, TopicPartition};
-use quire_shard::clock::Clock;
 
 use super::{Attachment, Shares, lock};
 use crate::peers::request_kind;

@@ -12,6 +12,8 @@ use quire_engine::controller::Image;
 use quire_engine::controller::image::Topic;
 use quire_engine::group_config::ShareConfig;
 use quire_engine::share::{DueLetters, RejectCause};
+use quire_host::clock::{Clock, SystemClock};
+use quire_host::metadata_log::Metadata;
 use quire_protocol::batch::{BatchBuilder, BatchHeader, Compression, Header, Record, Records};
 use quire_protocol::dead_letter::{HEADERS, TOPIC_PREFIX, TOPIC_SETTING, TRANSACTIONAL_HEADER};
 use quire_protocol::rpc::peer::{DeadLettersRequest, DeadLettersResponse, request, response};
@@ -21,9 +23,7 @@ use quire_protocol::{
     ErrorCode, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition, limits, sentence,
 };
 use quire_shard::Partitions;
-use quire_shard::clock::{Clock, SystemClock};
 use quire_shard::error::{RequestError, Result};
-use quire_shard::metadata_log::Metadata;
 
 use super::GroupAccount;
 use crate::cluster::ClusterView;

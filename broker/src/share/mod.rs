@@ -15,8 +15,8 @@ use futures_util::future::BoxFuture;
 use quire_base::budget::{Account, Budget, Reservation};
 use quire_base::log_throttle::LogThrottle;
 use quire_base::threads::spawn_task;
+use quire_host::clock::SystemClock;
 use quire_protocol::{ErrorCode, Offset, TopicPartition};
-use quire_shard::clock::SystemClock;
 use quire_shard::error::{RequestError, Result};
 use quire_shard::{PartitionHandle, Partitions};
 

@@ -14,12 +14,12 @@ use quire_engine::share::{
     AcknowledgeError, AcknowledgeKind, Acknowledgement, Acquired, LogBatch, RecordLimit, Revision,
     SharePartition,
 };
+use quire_host::clock::Clock;
+use quire_host::metadata_log::Metadata;
 use quire_protocol::transaction::IsolationLevel;
 use quire_protocol::{LeaderEpoch, Offset, limits};
 use quire_shard::PartitionHandle;
-use quire_shard::clock::Clock;
 use quire_shard::error::{RequestError, Result};
-use quire_shard::metadata_log::Metadata;
 use tokio::sync::{Notify, oneshot};
 
 use super::{GroupAccount, Shares, lock};

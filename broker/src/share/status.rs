@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use quire_base::tasks::join_all;
 use quire_engine::share::OldestRecord;
+use quire_host::clock::Clock;
+use quire_host::metadata_log::Metadata;
 use quire_protocol::rpc::peer::{
     LogPosition, ShareStatus, ShareStatusRequest, ShareStatusResponse, request, response,
 };
 use quire_protocol::{BrokerId, CollectBTree, PartitionIndex, TopicId, TopicPartition, limits};
-use quire_shard::clock::Clock;
-use quire_shard::metadata_log::Metadata;
 
 use super::{Shares, lock};
 use crate::peers::request_kind;

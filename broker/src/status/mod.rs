@@ -8,11 +8,11 @@ use futures_util::FutureExt;
 use quire_base::tasks::join_all;
 use quire_engine::controller::Image;
 use quire_engine::controller::brokers::rolling;
+use quire_host::metadata_log::Metadata;
 use quire_protocol::advice::Sentence;
 use quire_protocol::rpc::peer::{StatusRequest, StatusResponse, request, response};
 use quire_protocol::{BrokerId, CollectBTree, sentence};
 use quire_shard::LatePartitions;
-use quire_shard::metadata_log::Metadata;
 use tokio::sync::watch;
 use tokio::time::timeout;
 

@@ -6,10 +6,10 @@ use arc_swap::ArcSwap;
 use quire_base::tasks::blocking;
 use quire_engine::controller::Request;
 use quire_engine::controller::image::logins::LoginRequest;
+use quire_host::clock::SystemClock;
+use quire_host::metadata_log::Metadata;
 use quire_protocol::{ErrorCode, Timestamp, command};
-use quire_shard::clock::SystemClock;
 use quire_shard::error::RequestError;
-use quire_shard::metadata_log::Metadata;
 
 use super::authority::{PublicKey, Subject};
 use super::clients::BrokerCertificate;

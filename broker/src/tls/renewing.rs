@@ -12,9 +12,9 @@ use std::time::Duration;
 use quire_base::RESOLVED_TARGET;
 use quire_base::tasks::blocking;
 use quire_engine::controller::Image;
+use quire_host::clock::Clock;
 use quire_protocol::rpc::peer::RenewRequest;
 use quire_protocol::{BrokerId, command, limits};
-use quire_shard::clock::Clock;
 
 use super::authority::{self, PublicKey, Subject};
 use super::certificates::{ADMINISTRATOR, Identity};

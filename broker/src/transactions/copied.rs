@@ -1,8 +1,8 @@
 //! Reports that a broker has started from a copy, whose partitions and coordinators may be from different moments.
 
+use quire_host::metadata_log::Metadata;
 use quire_protocol::command;
 use quire_protocol::{TRANSACTIONS_TOPIC, sentence};
-use quire_shard::metadata_log::Metadata;
 
 use crate::cluster::ClusterView;
 use crate::findings::Finding;

@@ -7,10 +7,10 @@ use std::sync::Arc;
 
 use quire_base::tasks::join_all;
 use quire_engine::transaction::request::{MarkerOutcome, MarkerStatus, Markers, Participant, Request};
+use quire_host::clock::{Clock, SystemClock};
 use quire_protocol::batch::Marker;
 use quire_protocol::{BrokerId, TopicId, command, limits};
 use quire_shard::Partitions;
-use quire_shard::clock::{Clock, SystemClock};
 use quire_shard::error::Result;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;

@@ -23,12 +23,12 @@ use quire_engine::transaction::request::{
     TransactionalProducer,
 };
 use quire_engine::transaction::{Notice, TransactionError, TransactionMachine, TransactionSettings};
+use quire_host::clock::SystemClock;
+use quire_host::metadata_log::Metadata;
 use quire_protocol::transaction::{TransactionNumber, TransactionOutcome};
 use quire_protocol::{BrokerId, ErrorCode, TRANSACTIONS_TOPIC, TopicPartition, limits};
 use quire_shard::Partitions;
-use quire_shard::clock::SystemClock;
 use quire_shard::error::{RequestError, Result};
-use quire_shard::metadata_log::Metadata;
 use tokio::sync::{mpsc, watch};
 
 use crate::cluster::ClusterView;

@@ -13,10 +13,10 @@ use quire_engine::group::{CoordinatorError, GroupSettings, Response, Topics};
 use quire_engine::producer::UnknownProducerPolicy;
 use quire_engine::transaction::{TransactionMachine, TransactionSettings};
 use quire_engine::{Random, SplitMix64, Time};
+use quire_host::clock::Now;
 use quire_protocol::batch::{BatchBuilder, BatchHeader, Compression, Record};
 use quire_protocol::stream::Acks;
 use quire_protocol::{LeaderEpoch, OFFSETS_TOPIC, Offset, TRANSACTIONS_TOPIC, limits};
-use quire_shard::clock::Now;
 use quire_shard::{PartitionHandle, ProduceReply, ProduceRequest};
 use tokio::sync::{Semaphore, mpsc};
 

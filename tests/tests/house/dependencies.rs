@@ -65,8 +65,20 @@ const CRATE_RULES: &[CrateRules] = &[
         may_not_touch: &["memmap2", "axum", "quinn"],
     },
     CrateRules {
+        folder: "broker/host",
+        may_use: &["quire-protocol", "quire-engine", "quire-archive"],
+        may_not_touch: &["memmap2", "axum", "quinn", "rustls", "openraft"],
+    },
+    CrateRules {
         folder: "broker/shard",
-        may_use: &["quire-protocol", "quire-engine", "quire-storage", "quire-archive", "quire-base"],
+        may_use: &[
+            "quire-protocol",
+            "quire-engine",
+            "quire-storage",
+            "quire-archive",
+            "quire-base",
+            "quire-host",
+        ],
         may_not_touch: &["memmap2", "axum", "quinn", "rustls", "openraft"],
     },
     CrateRules {
@@ -74,6 +86,7 @@ const CRATE_RULES: &[CrateRules] = &[
         may_use: &[
             "quire-base",
             "quire-kafka",
+            "quire-host",
             "quire-shard",
             "quire-protocol",
             "quire-transport",
@@ -160,6 +173,7 @@ const CRATE_RULES: &[CrateRules] = &[
             "quire-engine",
             "quire-storage",
             "quire-archive",
+            "quire-host",
             "quire-shard",
             "quire-client",
         ],
@@ -174,6 +188,7 @@ const DEPENDENTS: &[(&str, &[&str])] = &[
         "quire-engine",
         &[
             "broker/kafka",
+            "broker/host",
             "broker/shard",
             "broker",
             "client/testing",

@@ -16,6 +16,7 @@ const CRATE_FOLDERS: &[&str] = &[
     "broker/archive/",
     "broker/base/",
     "broker/kafka/",
+    "broker/host/",
     "broker/shard/",
     "broker/",
     "client/",
@@ -192,11 +193,12 @@ fn file_access_goes_through_the_disk_trait() {
         "broker/base/src/socket_owner.rs",
         "broker/base/src/whole_file.rs",
     ];
-    let broker: Vec<_> = ["broker/src/", "broker/base/src/", "broker/kafka/src/", "broker/shard/src/"]
-        .into_iter()
-        .flat_map(shipped_files)
-        .filter(|file| !own_files.iter().any(|allowed| file.path.starts_with(allowed)))
-        .collect();
+    let broker: Vec<_> =
+        ["broker/src/", "broker/base/src/", "broker/kafka/src/", "broker/host/src/", "broker/shard/src/"]
+            .into_iter()
+            .flat_map(shipped_files)
+            .filter(|file| !own_files.iter().any(|allowed| file.path.starts_with(allowed)))
+            .collect();
     assert_none("the broker reaches files through storage", violating_lines(&broker, is_file_access));
 }
 

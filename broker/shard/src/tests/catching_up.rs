@@ -5,7 +5,7 @@ use quire_protocol::replicate::{FollowerMessage, LeaderMessage};
 
 use super::suspects::{OTHER, last_follow, two_replicas};
 use super::*;
-use crate::credit::CreditWindow;
+use crate::follower::credit::CreditWindow;
 
 const BYTES_PER_SECOND: u64 = 100_000;
 

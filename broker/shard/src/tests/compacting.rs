@@ -1,7 +1,6 @@
 //! Scheduling of compaction, and handling of the damage that it finds.
 
 use quire_protocol::topic_config::CleanupPolicy;
-
 use quire_storage::disk::Fault;
 
 use super::*;

@@ -338,7 +338,7 @@ fn damage_removes_the_clean_marker() {
     assert_eq!(rig.close().clean, 0);
 
     let dir = test_store(&rig.disk).partition_dir(PARTITION);
-    let options = super::super::core::log_options(
+    let options = crate::partition::state::log_options(
         &TopicConfig::default(),
         &single_replica(LeaderEpoch(1)),
         &Limits::default(),

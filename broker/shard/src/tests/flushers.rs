@@ -4,10 +4,10 @@ use quire_storage::disk::Disk;
 use quire_storage::{JobOptions, NewBatch};
 
 use super::*;
-use crate::flush::Flushers;
-use crate::health::DiskHealth;
-use crate::key_lookup::KeyLookup;
-use crate::router::DirectSender;
+use crate::disk::flush::Flushers;
+use crate::disk::health::DiskHealth;
+use crate::event_loop::router::DirectSender;
+use crate::leader::key_lookup::KeyLookup;
 use crate::testing::SharedMetadata;
 
 /// The timeout for anything that a test waits for.

@@ -106,10 +106,10 @@ fn only_as_many_idle_logs_close_as_exceed_the_share_of_descriptors() {
 #[test]
 fn an_idle_log_writes_its_checkpoint_for_many_bytes_or_after_an_hour() {
     let (mut rig, logs) = rig_with_quiet_logs(2, 2);
-    append_value(&mut rig, &logs[1], &"x".repeat(recovery_budget::UNIT_BYTES as usize));
+    append_value(&mut rig, &logs[1], &"x".repeat(crate::maintenance::recovery_budget::UNIT_BYTES as usize));
     assert_eq!(next_round(&mut rig), (RETENTION_INTERVAL, vec![]));
     assert_eq!(next_round(&mut rig), (RETENTION_INTERVAL, vec![1]));
-    rig.advance(crate::idle::IDLE_TIME_MAX);
+    rig.advance(crate::maintenance::idle::IDLE_TIME_MAX);
     assert_eq!(next_round(&mut rig).1, [0]);
 }
 

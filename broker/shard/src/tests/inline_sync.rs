@@ -3,8 +3,8 @@
 use quire_protocol::limits;
 use quire_storage::{JobOptions, NewBatch};
 
-use super::super::run::InlineSyncs;
 use super::*;
+use crate::event_loop::run::InlineSyncs;
 
 /// Returns the sync task for one record of about `bytes` bytes.
 fn sync_task(bytes: usize) -> (TopicPartition, Task) {

@@ -4,7 +4,7 @@ use quire_engine::replication::Replica;
 use quire_protocol::replicate::{Follow, FollowerMessage, LeaderMessage, Progress};
 
 use super::*;
-use crate::feed::{Feed, Next, Requests};
+use crate::leader::feed::{Feed, Next, Requests};
 
 pub(super) const OTHER: BrokerId = BrokerId(1);
 const THIRD_BROKER: BrokerId = BrokerId(2);

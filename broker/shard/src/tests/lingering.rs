@@ -1,7 +1,7 @@
 //! When small batches wait for the commit that is under way.
 
 use super::*;
-use crate::linger::LINGER_MAX;
+use crate::leader::linger::LINGER_MAX;
 
 /// Returns a leader whose commits took these times, with one more under way.
 fn after_commits(mut rig: Rig, millis: &[u64]) -> (Rig, Stream) {

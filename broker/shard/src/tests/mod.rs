@@ -40,9 +40,9 @@ use quire_storage::disk::SimDisk;
 use quire_storage::{AppendContext, JobKind, Log, Residency};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
-use super::event::Closed;
-use super::handle::{PartitionHandle, SharedPartition};
 use super::*;
+use crate::event_loop::event::Closed;
+use crate::handle::{PartitionHandle, SharedPartition};
 use crate::testing::{produce_request, test_batch};
 
 const PARTITION: TopicPartition = TopicPartition { topic: TopicId([7; 16]), partition: PartitionIndex(0) };
@@ -67,7 +67,7 @@ struct Rig {
     shared: Arc<SharedPartition>,
     budget: Arc<Semaphore>,
     /// Keeps the handles' queue open. Nothing is sent through it.
-    _queue: mpsc::Receiver<request::Request>,
+    _queue: mpsc::Receiver<crate::handle::request::Request>,
 }
 
 /// The client's end of a produce stream.

@@ -6,7 +6,7 @@ use quire_protocol::topic_config::Sync;
 use quire_storage::disk::{CrashOptions, Fault, Survival};
 
 use super::*;
-use crate::assignment::Election;
+use crate::assigner::assignment::Election;
 
 pub(super) const OTHER: BrokerId = BrokerId(1);
 

@@ -12,10 +12,10 @@ use quire_archive::catalog::Catalog;
 use quire_archive::inventory::Inventory;
 use quire_base::random::random;
 use quire_engine::restore_point::Leaderships;
+use quire_host::metadata_log::Metadata;
 use quire_protocol::rpc::peer::{CheckpointRequest, CheckpointResponse, request, response};
 use quire_protocol::{BrokerId, CollectBTree, ErrorCode, command, limits, sentence};
 use quire_shard::error::{RequestError, Result};
-use quire_shard::metadata_log::Metadata;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 

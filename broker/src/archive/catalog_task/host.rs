@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use quire_archive::Bucket;
 use quire_engine::controller::{Image, Request};
+use quire_host::catalog_writer::{CatalogError, CatalogHost};
+use quire_host::clock::Clock;
+use quire_host::metadata_log::Metadata;
 use quire_protocol::Timestamp;
-use quire_shard::catalog_writer::{CatalogError, CatalogHost};
-use quire_shard::clock::Clock;
-use quire_shard::metadata_log::Metadata;
 
 use crate::archive::Archive;
 

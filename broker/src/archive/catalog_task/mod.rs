@@ -13,13 +13,13 @@ use quire_base::threads;
 use quire_engine::Time;
 use quire_engine::controller::Image;
 use quire_engine::restore_point::PointSchedule;
+use quire_host::catalog_writer::{CatalogError, CatalogWriter, check_ready, outdated_advice};
+use quire_host::clock::Clock;
+use quire_host::metadata_log::Metadata;
 use quire_protocol::backoff::ExponentialBackoff;
 use quire_protocol::cut::Cut;
 use quire_protocol::sync::lock;
 use quire_protocol::{CollectBTree, Offset, Timestamp, TopicId, TopicPartition, command, limits, sentence};
-use quire_shard::catalog_writer::{CatalogError, CatalogWriter, check_ready, outdated_advice};
-use quire_shard::clock::Clock;
-use quire_shard::metadata_log::Metadata;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Archive;

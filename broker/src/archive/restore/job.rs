@@ -18,12 +18,12 @@ use quire_engine::controller::image::archive::ArchiveChange;
 use quire_engine::controller::image::logins::{LoginRecord, Series, User};
 use quire_engine::controller::topics::restore::unplaced_partitions;
 use quire_engine::controller::{ConfigNotes, Record, Request};
+use quire_host::clock::Clock;
+use quire_host::metadata_log::Metadata;
 use quire_protocol::advice::Sentence;
 use quire_protocol::archive::ArchiveHead;
 use quire_protocol::{CollectBTree, PartitionIndex, TopicId, TopicPartition, limits, sentence};
-use quire_shard::clock::Clock;
 use quire_shard::error::{RequestError, Result};
-use quire_shard::metadata_log::Metadata;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 

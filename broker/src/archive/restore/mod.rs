@@ -18,10 +18,10 @@ use quire_archive::points::show_time;
 use quire_archive::select::{select_cluster, select_point};
 use quire_archive::{catalog, clusters, names};
 use quire_base::threads;
+use quire_host::metadata_log::Metadata;
 use quire_protocol::advice::Sentence;
 use quire_protocol::{CollectBTree, ErrorCode, Timestamp, TopicId, command, is_internal_topic, limits};
 use quire_shard::error::{RequestError, Result};
-use quire_shard::metadata_log::Metadata;
 use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, timeout};
 

@@ -15,14 +15,14 @@ use quire_base::budget::{Account, Budget};
 use quire_base::offload::offload;
 use quire_base::random::random;
 use quire_engine::controller::check_topic_name;
+use quire_host::clock::Clock;
+use quire_host::metadata_log::{Metadata, ProposeError};
 use quire_protocol::advice::Sentence;
 use quire_protocol::archive::ArchiveHead;
 use quire_protocol::{
     CollectBTree, ErrorCode, TopicId, TopicPartition, command, is_internal_topic, sentence,
 };
-use quire_shard::clock::Clock;
 use quire_shard::error::{RequestError, Result};
-use quire_shard::metadata_log::{Metadata, ProposeError};
 
 use super::job::{Heads, RestoreJob, damage_error};
 use super::{JobState, RestoreOptions, RestoreReport, not_possible};

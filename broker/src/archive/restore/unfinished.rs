@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use quire_archive::jobs::remove_objects;
 use quire_archive::{Bucket, BucketError, names};
+use quire_host::metadata_log::Metadata;
 use quire_protocol::TopicId;
 use quire_protocol::backoff::ExponentialBackoff;
 use quire_protocol::sync::lock;
 use quire_shard::error::{RequestError, Result};
-use quire_shard::metadata_log::Metadata;
 use tokio::time::sleep;
 
 use crate::archive::Archive;

@@ -10,10 +10,10 @@ use quire_base::offload::offload;
 use quire_base::random::random;
 use quire_engine::archive::{PartitionUpload, UploadCause, UploadClock, UploadView};
 use quire_engine::controller::Image;
+use quire_host::clock::{Clock, Now};
 use quire_protocol::archive::ArchiveHead;
 use quire_protocol::archive_job::{ArchiveJob, JobReport, LocalLog, UploadLimits};
 use quire_protocol::{LeaderEpoch, Offset, TopicPartition};
-use quire_shard::clock::{Clock, Now};
 use quire_shard::{PartitionHandle, PartitionState};
 use tokio::task::AbortHandle;
 

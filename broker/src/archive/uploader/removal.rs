@@ -6,9 +6,9 @@ use quire_archive::catalog::{self, Catalog};
 use quire_archive::{Bucket, BucketError, jobs, names};
 use quire_base::log_throttle::LogThrottle;
 use quire_engine::controller::Request;
+use quire_host::metadata_log::Metadata;
 use quire_protocol::{CollectBTree, TopicId};
 use quire_shard::error::RequestError;
-use quire_shard::metadata_log::Metadata;
 
 use crate::archive::Archive;
 

@@ -7,10 +7,10 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use quire_engine::controller::image::tokens::TokenIssuer;
 use quire_engine::controller::{Request, Response};
+use quire_host::clock::{Clock, SystemClock};
+use quire_host::metadata_log::{Metadata, ProposeError};
 use quire_protocol::rpc::join::Seed;
 use quire_protocol::{BrokerId, ErrorCode, Timestamp};
-use quire_shard::clock::{Clock, SystemClock};
-use quire_shard::metadata_log::{Metadata, ProposeError};
 
 use super::admit::{JoinStore, RedeemError};
 use crate::config::HostPort;

@@ -7,9 +7,9 @@ mod changes;
 
 use quire_engine::controller::{Request, Response};
 use quire_engine::group::request as group;
+use quire_host::metadata_log::ProposeError;
 use quire_protocol::ErrorCode;
 use quire_shard::error::RequestError;
-use quire_shard::metadata_log::ProposeError;
 
 use super::access::{Operation, Resource};
 use super::caller::Caller;

@@ -8,10 +8,10 @@ use std::time::Instant;
 use quire_base::budget::Account;
 use quire_base::tasks::{blocking, join_all};
 use quire_engine::controller::Image;
+use quire_host::clock::{Clock, SystemClock};
 use quire_protocol::rpc::peer::{Backlog, BacklogsRequest, BacklogsResponse, LogPosition, request, response};
 use quire_protocol::transaction::IsolationLevel;
 use quire_protocol::{BrokerId, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition, limits};
-use quire_shard::clock::{Clock, SystemClock};
 use quire_shard::{LatePartitions, PartitionHandle};
 use tokio::time::timeout;
 

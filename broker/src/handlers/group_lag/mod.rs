@@ -13,9 +13,9 @@ use std::time::Duration;
 
 use quire_base::tasks::{blocking, spawn};
 use quire_engine::group::description::GroupOffsets;
+use quire_host::clock::Clock;
 use quire_protocol::rpc::peer::Backlog;
 use quire_protocol::{CollectBTree, Offset, Timestamp, TopicId, TopicPartition};
-use quire_shard::clock::Clock;
 use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, timeout};
 

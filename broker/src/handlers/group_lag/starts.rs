@@ -8,8 +8,8 @@ use quire_engine::controller::Image;
 use quire_engine::group::description::GroupDescription;
 use quire_engine::group::records::Protocol;
 use quire_engine::group::request::HoldAction;
+use quire_host::clock::Clock;
 use quire_protocol::{CollectBTree, Offset, PartitionIndex, TopicPartition};
-use quire_shard::clock::Clock;
 use tokio::time::timeout;
 
 use super::leaders::{fetch_from, positions_by_leader};

@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use quire_base::tasks::join_all;
 use quire_engine::controller::Image;
+use quire_host::metadata_log::Metadata;
 use quire_protocol::BrokerId;
 use quire_protocol::rpc::peer::{
     ClientConnections, ConnectionsRequest, ConnectionsResponse, request, response,
 };
 use quire_protocol::sync::lock;
-use quire_shard::metadata_log::Metadata;
 
 use crate::audit::Protocol;
 use crate::cluster::ClusterView;

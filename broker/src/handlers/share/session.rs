@@ -9,9 +9,9 @@ use std::time::Duration;
 use quire_base::budget::Reservation;
 use quire_engine::group_config::OffsetReset;
 use quire_engine::share::{AcknowledgeError, Acknowledgement, Claim};
+use quire_host::clock::Clock;
 use quire_protocol::transaction::IsolationLevel;
 use quire_protocol::{ErrorCode, Timestamp, TopicId, TopicPartition, group_name, limits};
-use quire_shard::clock::Clock;
 use quire_shard::error::{RequestError, Result};
 use tokio::sync::oneshot;
 

@@ -60,7 +60,7 @@ fn has_limited_reader(image: &Image, topic: &str) -> bool {
 mod tests {
     use quire_engine::controller::image::acls::{Acl, Role};
     use quire_engine::controller::{ChangeGroupConfig, Request};
-    use quire_shard::metadata_log::Metadata;
+    use quire_host::metadata_log::Metadata;
     use quire_shard::testing::SharedMetadata;
 
     use super::*;

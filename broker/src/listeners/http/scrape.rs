@@ -10,10 +10,10 @@ use quire_base::tasks::blocking;
 use quire_engine::controller::Image;
 use quire_engine::controller::image::{Partition, Topic};
 use quire_engine::group::description::GroupOffsets;
+use quire_host::clock::Clock;
 use quire_protocol::quota::QuotaKind;
 use quire_protocol::{Timestamp, limits};
 use quire_shard::PartitionState;
-use quire_shard::clock::Clock;
 use quire_storage::LogReader;
 
 use crate::findings::Finding;

@@ -4,8 +4,8 @@ use kafka_protocol::messages::describe_quorum_response::{
     Listener, Node, PartitionData, ReplicaState, TopicData,
 };
 use kafka_protocol::messages::{DescribeQuorumRequest, DescribeQuorumResponse, TopicName};
+use quire_host::clock::Clock;
 use quire_protocol::{CollectBTree, ErrorCode};
-use quire_shard::clock::Clock;
 use uuid::Uuid;
 
 use super::client::Client;

@@ -6,9 +6,9 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use quire_engine::Time;
 use quire_engine::mirror::{CopyStep, SourceAnswer};
+use quire_host::clock::{Clock, Now};
 use quire_protocol::{CollectBTree, Timestamp, TopicPartition};
 use quire_shard::Permit;
-use quire_shard::clock::{Clock, Now};
 
 use super::partition::{LedPartition, RunningStep};
 use super::round::{LONG_FETCH_WAIT, Round, RoundResult, SourceBroker};

@@ -3,10 +3,10 @@
 use quire_base::tasks::blocking;
 use quire_engine::controller::Request;
 use quire_engine::mirror::{CopyWrite, WriteContent};
+use quire_host::metadata_log::Metadata;
 use quire_protocol::batch::BatchHeader;
 use quire_protocol::{LeaderEpoch, Offset, frame};
 use quire_shard::error::RequestError;
-use quire_shard::metadata_log::Metadata;
 use quire_shard::{CopyContent, CopyRequest, PartitionHandle, Permit};
 use quire_storage::{NewBatch, Residency};
 

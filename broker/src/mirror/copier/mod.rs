@@ -19,13 +19,13 @@ use quire_engine::controller::Request;
 use quire_engine::controller::mirrors::MirrorReport;
 use quire_engine::mirror::{CopyStep, CopyWrite, SourceLog};
 use quire_engine::token_bucket::TokenBucket;
+use quire_host::clock::{Clock, Now};
+use quire_host::metadata_log::Metadata;
 use quire_protocol::batch::BatchHeader;
 use quire_protocol::sync::lock;
 use quire_protocol::{CollectBTree, ErrorCode, Offset, TopicPartition, limits};
 use quire_shard::Permit;
-use quire_shard::clock::{Clock, Now};
 use quire_shard::error::RequestError;
-use quire_shard::metadata_log::Metadata;
 use tokio::task::{JoinError, JoinSet};
 use tokio::time::MissedTickBehavior;
 

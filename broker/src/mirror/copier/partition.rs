@@ -8,9 +8,9 @@ use quire_engine::controller::image::mirrors::MirrorState;
 use quire_engine::mirror::{
     CopyContext, CopyStep, PartitionCopy, PromotedLog, SourceIdentity, find_mismatch, next_promotion_step,
 };
+use quire_host::clock::Now;
 use quire_protocol::{LeaderEpoch, Offset};
 use quire_shard::PartitionHandle;
-use quire_shard::clock::Now;
 
 use super::round::{LONG_FETCH_WAIT, SourceBroker, source_error};
 use crate::mirror::source::{ResponseError, SourceMetadata, SourcePartition};

@@ -7,13 +7,13 @@ use prost::Message;
 use quire_engine::controller::image::Topic;
 use quire_engine::group::Groups;
 use quire_engine::group::request::SourceOffset;
+use quire_host::clock::Clock;
+use quire_host::metadata_log::Metadata;
 use quire_protocol::cut::Cut;
 use quire_protocol::rpc::peer::{PointOffsetsRequest, PointOffsetsResponse, request, response};
 use quire_protocol::{
     BrokerId, CollectBTree, OFFSETS_TOPIC, Offset, TopicId, TopicPartition, group_name, limits,
 };
-use quire_shard::clock::Clock;
-use quire_shard::metadata_log::Metadata;
 
 use super::changes::{OffsetsByGroup, changed_offsets};
 use super::snapshot::{Purpose, Snapshot};

@@ -21,9 +21,9 @@ use quire_engine::controller::image::Topic;
 use quire_engine::controller::image::mirrors::MirrorState;
 use quire_engine::group::request::{CopyOffsets, NotCopied};
 use quire_engine::group::{Groups, Request, Response};
+use quire_host::metadata_log::Metadata;
 use quire_protocol::sync::lock;
 use quire_protocol::{CollectBTree, ErrorCode, Offset, TopicId, TopicPartition};
-use quire_shard::metadata_log::Metadata;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::Mirrors;

@@ -8,6 +8,8 @@ use futures_util::future::try_join_all;
 use quire_base::tasks::join_all;
 use quire_engine::controller::Image;
 use quire_engine::controller::image::mirrors::MirrorState;
+use quire_host::clock::Clock;
+use quire_host::metadata_log::Metadata;
 use quire_protocol::rpc::peer::{
     CopyEnd, CopyEndsRequest, CopyEndsResponse, CopyGroupsRequest, CopyGroupsResponse, LogPosition, request,
     response,
@@ -16,8 +18,6 @@ use quire_protocol::sync::lock;
 use quire_protocol::{
     BrokerId, CollectBTree, ErrorCode, OFFSETS_TOPIC, PartitionIndex, TopicId, TopicPartition, limits,
 };
-use quire_shard::clock::Clock;
-use quire_shard::metadata_log::Metadata;
 use tokio::time::timeout;
 
 use super::snapshot::{Purpose, Snapshot, keeps_history};

@@ -8,8 +8,8 @@ use quire_engine::controller::image::Topic;
 use quire_engine::controller::mirrors::MirrorRequest;
 use quire_engine::group::Groups;
 use quire_engine::group_config::keys;
+use quire_host::metadata_log::{Metadata, ProposeError};
 use quire_protocol::CollectBTree;
-use quire_shard::metadata_log::{Metadata, ProposeError};
 
 use super::GroupCopier;
 use crate::mirror::source::{Source, explain};

@@ -9,10 +9,10 @@ use quire_engine::controller::image::mirrors::HaltKind;
 use quire_engine::group::Groups;
 use quire_engine::group::request::SourceOffset;
 use quire_engine::mirror::{SourceIdentity, find_mismatch};
+use quire_host::metadata_log::Metadata;
 use quire_protocol::{
     CollectBTree, LeaderEpoch, OFFSETS_TOPIC, PartitionIndex, TopicId, TopicPartition, group_name,
 };
-use quire_shard::metadata_log::Metadata;
 use tokio::time::Instant;
 
 use super::changes::OffsetsByGroup;

@@ -9,8 +9,8 @@ use quire_engine::controller::brokers::clocks::ClockStatus;
 use quire_engine::controller::brokers::slowness::{Pace, TimesReport};
 use quire_engine::controller::image::BrokerState;
 use quire_engine::controller::{Image, RegisterBroker, Request};
+use quire_host::metadata_log::{Metadata, ProposeError};
 use quire_protocol::{BrokerId, ErrorCode};
-use quire_shard::metadata_log::{Metadata, ProposeError};
 use quire_storage::disk::Fault;
 use quire_test_support::HANG_TIMEOUT;
 

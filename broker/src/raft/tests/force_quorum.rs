@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quire_engine::controller::brokers::recovery;
+use quire_host::clock::SystemClock;
+use quire_host::metadata_log::Metadata;
 use quire_protocol::BrokerId;
-use quire_shard::clock::SystemClock;
-use quire_shard::metadata_log::Metadata;
 use quire_storage::disk::{CrashOptions, Fault, SimDisk, Survival};
 use quire_storage::inspect;
 

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use quire_engine::controller::Request;
+use quire_host::metadata_log::{Metadata, ProposeError};
 use quire_protocol::BrokerId;
-use quire_shard::metadata_log::{Metadata, ProposeError};
 
 use super::mesh::{Cluster, Host, create_with_retries, register_request, test_timing};
 use crate::raft::RaftMetadata;

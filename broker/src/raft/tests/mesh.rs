@@ -9,9 +9,9 @@ use futures_util::future::BoxFuture;
 use quire_engine::controller::brokers::slowness::SlownessLimits;
 use quire_engine::controller::{CreateTopic, RegisterBroker, Request};
 use quire_engine::{Random, SplitMix64};
+use quire_host::clock::SystemClock;
+use quire_host::metadata_log::{Metadata, ProposeError};
 use quire_protocol::{BrokerId, limits};
-use quire_shard::clock::SystemClock;
-use quire_shard::metadata_log::{Metadata, ProposeError};
 use quire_storage::disk::{CrashOptions, SimDisk, Survival};
 use quire_test_support::HANG_TIMEOUT;
 

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use quire_host::metadata_log::Metadata;
 use quire_protocol::BrokerId;
-use quire_shard::metadata_log::Metadata;
 
 use super::mesh::{Cluster, create_request, create_with_retries, test_timing};
 

@@ -11,12 +11,12 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use quire_engine::controller::{CreateTopic, RegisterBroker, Request};
+use quire_host::clock::SystemClock;
 use quire_protocol::batch::{BatchBuilder, BatchHeader, Compression, Record};
 use quire_protocol::frame::{Chain, FrameHeader};
 use quire_protocol::stream::Acks;
 use quire_protocol::{ErrorCode, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition, limits};
 use quire_shard::ShardMetrics;
-use quire_shard::clock::SystemClock;
 use quire_shard::testing::{SharedMetadata, produce_request, test_batch, test_broker};
 use quire_shard::{PartitionHandle, ProduceReply, ProduceRequest, ScrubOptions, Shards, ShardsOptions};
 use quire_storage::Residency;

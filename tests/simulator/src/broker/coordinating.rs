@@ -7,9 +7,9 @@ use quire_engine::Time;
 use quire_engine::coordination::{Rejection, RequestId};
 use quire_engine::group::coordinator::{GroupMachine, Notice};
 use quire_engine::group::{GroupSettings, Groups, Request};
+use quire_host::clock::Now;
 use quire_protocol::{BrokerId, LeaderEpoch, OFFSETS_TOPIC, TopicPartition};
 use quire_shard::Event;
-use quire_shard::clock::Now;
 
 use super::super::coordinator::{Output, Report, SimCoordinator, SimMachine};
 use super::super::group_log::partition_of;

@@ -24,13 +24,13 @@ use quire_engine::group::coordinator::GroupMachine;
 use quire_engine::replication::Progress;
 use quire_engine::wall_clock::WallClock;
 use quire_engine::{SplitMix64, Time};
+use quire_host::clock::Now;
 use quire_protocol::frame::FrameSeed;
 use quire_protocol::stream::ProduceHeader;
 use quire_protocol::topic_config::TopicConfig;
 use quire_protocol::{
     BrokerId, CollectBTree, LeaderEpoch, Offset, PartitionIndex, ProducerId, TopicId, TopicPartition,
 };
-use quire_shard::clock::Now;
 use quire_shard::feed::{Feed, Requests};
 use quire_shard::{
     Assignment, Closed, Downlink, Event, Limits, Outcome, Outgoing, PartitionHandle, PartitionState,

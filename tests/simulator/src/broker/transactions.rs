@@ -6,11 +6,11 @@ use quire_engine::coordination::RequestId;
 use quire_engine::producer::{ProducerDescription, UnknownProducerPolicy};
 use quire_engine::transaction::request::Request;
 use quire_engine::transaction::{TransactionMachine, TransactionSettings};
+use quire_host::clock::Now;
 use quire_protocol::batch::BatchHeader;
 use quire_protocol::stream::Acks;
 use quire_protocol::transaction::TransactionNumber;
 use quire_protocol::{LeaderEpoch, TRANSACTIONS_TOPIC, TopicPartition};
-use quire_shard::clock::Now;
 use quire_shard::{Event, PartitionHandle, ProduceReply, ProduceRequest};
 use tokio::sync::{mpsc, oneshot};
 

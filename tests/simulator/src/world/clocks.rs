@@ -6,8 +6,8 @@ use std::time::Duration;
 use quire_engine::Time;
 use quire_engine::controller::brokers::clocks::ClockStatus;
 use quire_engine::wall_clock::TimestampFloor;
+use quire_host::clock::Now;
 use quire_protocol::{BrokerId, Timestamp};
-use quire_shard::clock::Now;
 
 use super::super::invariants::Violation;
 use super::super::rng::Rng;

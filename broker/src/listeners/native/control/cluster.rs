@@ -7,6 +7,7 @@ use quire_engine::controller::Level;
 use quire_engine::controller::brokers::usage::DiskSpace;
 use quire_engine::controller::image::events::Event;
 use quire_engine::controller::image::{self, BrokerState};
+use quire_host::clock::Clock;
 use quire_protocol::advice::Sentence;
 use quire_protocol::release::OLDEST_SUPPORTED;
 use quire_protocol::rpc::control::{
@@ -16,7 +17,6 @@ use quire_protocol::rpc::control::{
     SuspectReplica,
 };
 use quire_protocol::{BrokerId, CollectBTree, PartitionIndex};
-use quire_shard::clock::Clock;
 use quire_shard::error::Result;
 
 use super::values::{broker_ids, encode_partition};

@@ -15,6 +15,7 @@ use quire_engine::group::request::{
 use quire_engine::group::{Assignor, Generation, Partitions, RemovalReason};
 use quire_engine::group_config::OffsetReset;
 use quire_engine::share::RecordState;
+use quire_host::clock::Clock;
 use quire_protocol::acl::{self, Operation};
 use quire_protocol::rpc::control;
 use quire_protocol::rpc::control::hold_group_request::Action;
@@ -22,7 +23,6 @@ use quire_protocol::transaction::IsolationLevel;
 use quire_protocol::{
     ErrorCode, LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition, limits,
 };
-use quire_shard::clock::Clock;
 use quire_shard::error::{RequestError, Result};
 
 use super::values::decode_topic_id;
@@ -411,7 +411,7 @@ fn encode_description(
     group: &GroupDescription,
     (departures, rewinds): (Vec<MemberTimeout>, Vec<OffsetRewind>),
 ) -> control::DescribeGroupResponse {
-    let now = quire_shard::clock::Clock::now(&quire_shard::clock::SystemClock::new()).timestamp;
+    let now = quire_host::clock::Clock::now(&quire_host::clock::SystemClock::new()).timestamp;
     let empty_for = group.empty_since.map(|since| now.0.saturating_sub(since.0).max(0) as u64);
     let rebalancing_for = group.rebalancing_for.map(|time| time.as_millis() as u64);
     let positions = group.offsets.iter().filter(|(_, committed)| committed.position().is_some());

@@ -9,13 +9,13 @@ use quire_engine::transaction::request::{
     Enlistment, Participant, TransactionDescription, TransactionFilter, TransactionProtocol,
     TransactionState, TransactionalProducer,
 };
+use quire_host::clock::Clock;
 use quire_protocol::batch::ProducerIdentity;
 use quire_protocol::rpc::control;
 use quire_protocol::transaction::TransactionOutcome;
 use quire_protocol::{
     CollectBTree, ErrorCode, PartitionIndex, ProducerEpoch, ProducerId, TopicId, TopicPartition, limits,
 };
-use quire_shard::clock::Clock;
 use quire_shard::error::{RequestError, Result};
 
 use super::groups;

@@ -11,10 +11,10 @@ use quire_engine::controller::{Image, Request};
 use quire_engine::coordination::RequestId;
 use quire_engine::restore_point::{Leaderships, PointId, PointPlan, PointSchedule, PointStep};
 use quire_engine::transaction::request::{Request as TransactionRequest, Response};
+use quire_host::catalog_writer::{CatalogError, CatalogHost, CatalogWriter};
 use quire_protocol::backoff::ExponentialBackoff;
 use quire_protocol::cut::{Cut, CutNotes, TransactionLinks};
 use quire_protocol::{BrokerId, CollectBTree, LeaderEpoch, Offset, Timestamp, TopicPartition};
-use quire_shard::catalog_writer::{CatalogError, CatalogHost, CatalogWriter};
 
 use super::super::clocks::START_TIMESTAMP;
 use super::bucket::{SimBucket, poll_once, wait_for};

@@ -13,10 +13,10 @@ use quire_engine::mirror::{
     next_promotion_step,
 };
 use quire_engine::restore_point::CopiedEnd;
+use quire_host::clock::Now;
 use quire_protocol::advice::Sentence;
 use quire_protocol::batch::BatchHeader;
 use quire_protocol::{ErrorCode, LeaderEpoch, Offset, Timestamp, frame, sentence};
-use quire_shard::clock::Now;
 use quire_shard::error::RequestError;
 use quire_shard::{CopyContent, CopyRequest, Event, PartitionHandle};
 use quire_storage::{NewBatch, ReadError, Residency};

@@ -1,0 +1,103 @@
+//! Maps partitions to shards, and delivers events to them.
+
+use std::sync::Arc;
+use std::task::Waker;
+use std::thread::Thread;
+
+use crossbeam_channel::Sender;
+use quire_protocol::TopicPartition;
+use tokio::sync::mpsc;
+
+use crate::event_loop::event::Event;
+use crate::handle::request::Request;
+
+/// The two queues of one shard.
+#[derive(Debug, Clone)]
+pub(crate) struct ShardSender {
+    /// The queue for request handlers. It is bounded, so senders wait.
+    pub(crate) requests: mpsc::Sender<Request>,
+    /// The queue for control events. Sending to it never blocks.
+    pub(crate) direct: DirectSender,
+    /// Wakes the shard after the calling thread has run its ready tasks.
+    pub(crate) doorbell: Waker,
+}
+
+/// Sends events to a shard without blocking. The queue is bounded in effect: two file jobs per partition.
+#[derive(Debug, Clone)]
+pub(crate) struct DirectSender {
+    pub(crate) events: Sender<Event>,
+    pub(crate) shard: Thread,
+}
+
+impl DirectSender {
+    /// Sends an event and wakes the shard. A stopped shard expects no events, so they are dropped.
+    pub(crate) fn send(&self, event: Event) {
+        if self.events.send(event).is_ok() {
+            self.shard.unpark();
+        }
+    }
+
+    /// Like [`DirectSender::send`], and wakes the shard once.
+    pub(crate) fn send_all(&self, events: impl Iterator<Item = Event>) {
+        events.for_each(|event| drop(self.events.send(event)));
+        self.shard.unpark();
+    }
+}
+
+/// Sends events to any shard without blocking.
+#[derive(Debug, Clone)]
+pub struct Router(pub(crate) Arc<[ShardSender]>);
+
+impl Router {
+    /// Returns the number of shards.
+    pub fn shards(&self) -> usize {
+        self.0.len()
+    }
+
+    /// Returns the index of the shard that owns a partition.
+    pub fn shard_of(&self, id: TopicPartition) -> usize {
+        shard_of(id, self.0.len())
+    }
+
+    /// Delivers an event to a shard, and wakes it.
+    pub fn send(&self, shard: usize, event: Event) {
+        self.0[shard].direct.send(event);
+    }
+
+    /// Like [`Router::send`], but wakes the shard once for all the events that this thread has ready.
+    pub fn send_batched(&self, shard: usize, event: Event) {
+        let ShardSender { direct, doorbell, .. } = &self.0[shard];
+        if direct.events.send(event).is_ok() {
+            doorbell.wake_by_ref();
+        }
+    }
+
+    /// Prepares one partition, or all, for a planned change of leader. Returns once the in-sync replicas have every acknowledged record.
+    pub async fn announce_handover(&self, only: Option<TopicPartition>) {
+        let (guard, mut dropped) = tokio::sync::mpsc::channel(1);
+        (0..self.shards()).for_each(|shard| self.send(shard, Event::Handover { only, guard: guard.clone() }));
+        drop(guard);
+        dropped.recv().await;
+    }
+
+    /// Returns once every shard has handled an event, or has ended.
+    pub async fn ping(&self) {
+        for shard in 0..self.shards() {
+            let (reply, replied) = tokio::sync::oneshot::channel();
+            self.send(shard, Event::Ping(reply));
+            let _ = replied.await;
+        }
+    }
+
+    /// Delivers an event to the shard that owns a partition.
+    pub fn send_to(&self, id: TopicPartition, event: Event) {
+        self.send(self.shard_of(id), event);
+    }
+}
+
+/// Returns the index of the shard that owns a partition. Consecutive partitions go to different shards.
+pub(crate) fn shard_of(id: TopicPartition, shards: usize) -> usize {
+    let topic =
+        id.topic.0.iter().fold(0usize, |sum, byte| sum.wrapping_mul(31).wrapping_add(usize::from(*byte)));
+    topic.wrapping_add(id.partition.0 as usize) % shards
+}

@@ -1,0 +1,270 @@
+//! Writes a leader's queued batches to its log, in groups, and queues their replies.
+
+use quire_engine::Time;
+use quire_engine::condition::ConditionCheck;
+use quire_engine::producer::{AppendedBatch, ProducerBatch, ProducerOwner};
+use quire_engine::replication::LeaderInput;
+use quire_host::clock::Now;
+use quire_protocol::Timestamp;
+use quire_protocol::batch::TimestampType;
+use quire_protocol::frame::{Chain, FrameHeader};
+use quire_protocol::stream::{Ack, Acks};
+use quire_protocol::topic_config::MessageTimestampType;
+use quire_storage::{AppendContext, AppendError, AppendErrorKind, NewBatch};
+
+use super::{LeaderRole, QueuedBatch, has_stream_failed};
+use crate::disk::task::Task;
+use crate::error::RequestError;
+use crate::leader::admission::{self, NotAppended};
+use crate::leader::conditional::ConditionalBatch;
+use crate::leader::waiters::PendingReply;
+use crate::partition::state::PartitionCore;
+
+impl LeaderRole {
+    pub(super) fn linger_end(&self, core: &PartitionCore) -> Option<Time> {
+        let written_at = self.linger.awaited_write(self.queued.iter().map(|it| it.batch.bytes.len()))?;
+        let can_wait =
+            self.queued.iter().all(|it| it.pending.acks == Acks::All) && !self.conditional.has_batches();
+        can_wait.then(|| written_at + core.limits.linger_max)
+    }
+
+    pub(super) fn can_append(&self) -> bool {
+        !self.awaits_space && self.held_until.is_none()
+    }
+
+    pub(super) fn append_queued(&mut self, core: &mut PartitionCore, now: Now) {
+        while !self.queued.is_empty() && self.can_append() {
+            self.append_group(core, now);
+        }
+    }
+
+    pub(super) fn append_copies(&mut self, core: &mut PartitionCore, now: Now) {
+        while self.copies.has_batches() && self.can_append() {
+            let at = self.append_context(core, now);
+            match self.copies.append_group(core, at) {
+                Ok(()) => self.on_appended(core, now, &[], []),
+                Err(kind) => self.on_append_error(core, now, &kind),
+            }
+        }
+        self.copies.release_memory(self.leader.safe_end());
+    }
+
+    /// Alternates between ordinary batches and groups of conditional ones, so that neither starves the other.
+    pub(super) fn append_in_turns(&mut self, core: &mut PartitionCore, now: Now, tasks: &mut Vec<Task>) {
+        loop {
+            while self.can_append()
+                && let Some((batch, check)) = self.conditional.decide_next(core)
+            {
+                self.on_condition_checked(core, now, batch, check);
+            }
+            if self.conditional.pauses_appends() {
+                return;
+            }
+            let before = self.queued.len();
+            self.append_queued(core, now);
+            let has_had_turn = before == 0 || self.queued.len() < before;
+            if !has_had_turn || !self.conditional.start_group(core, tasks) {
+                return;
+            }
+        }
+    }
+
+    pub(super) fn on_condition_checked(
+        &mut self,
+        core: &mut PartitionCore,
+        now: Now,
+        next: ConditionalBatch,
+        check: ConditionCheck<RequestError>,
+    ) {
+        match check {
+            _ if has_stream_failed(&mut self.broken, &next.pending.reply) => {}
+            ConditionCheck::Append => return self.append_conditional(core, now, next),
+            ConditionCheck::Duplicate(original) => self.acknowledge_duplicate(core, next.pending, original),
+            ConditionCheck::Conflict(conflict) => self.conditional.hold_conflict(next.pending, conflict),
+            ConditionCheck::Rejected(error) => self.refuse(next.pending, error.into()),
+            ConditionCheck::LookupFailed(error) => self.refuse(next.pending, error),
+        }
+        self.conditional.finish_batch(None);
+    }
+
+    /// Appends a batch in a write of its own, because the next one is decided by the result.
+    pub(super) fn append_conditional(&mut self, core: &mut PartitionCore, now: Now, next: ConditionalBatch) {
+        match self.write_to_log(core, now, vec![next.batch], [next.pending.permit.owner]) {
+            Ok(frames) => {
+                self.conditional.finish_batch(frames.first().map(|frame| frame.base_offset));
+                self.on_appended(core, now, &frames, [next.pending]);
+            }
+            Err(AppendError { kind, mut batches }) => {
+                let batch = batches.pop().expect("a failed append returns its batches");
+                self.conditional.put_back(ConditionalBatch { batch, ..next });
+                self.on_append_error(core, now, &kind);
+            }
+        }
+    }
+
+    /// Appends as many queued batches as fit in one write, or replies to the first without appending it.
+    pub(super) fn append_group(&mut self, core: &mut PartitionCore, now: Now) {
+        let count = match self.check_queued(core) {
+            Ok(count) => count,
+            Err(first) => return self.reply_to_first(core, first),
+        };
+        let group =
+            self.queued.drain(..count).map(|queued| (queued.batch, (queued.enlisted, queued.pending)));
+        let (batches, replies): (Vec<_>, Vec<_>) = group.unzip();
+        let owners = replies.iter().map(|(_, pending)| pending.permit.owner);
+        match self.write_to_log(core, now, batches, owners) {
+            Ok(frames) => {
+                self.on_appended(core, now, &frames, replies.into_iter().map(|(_, pending)| pending))
+            }
+            Err(AppendError { kind, batches }) => {
+                for (batch, (enlisted, pending)) in batches.into_iter().zip(replies).rev() {
+                    self.queued.push_front(QueuedBatch { batch, enlisted, pending });
+                }
+                self.on_append_error(core, now, &kind);
+            }
+        }
+        core.producers.clear_admitted();
+    }
+
+    /// Appends batches with one write, and records them in the producer state.
+    pub(super) fn write_to_log(
+        &self,
+        core: &mut PartitionCore,
+        now: Now,
+        batches: Vec<NewBatch>,
+        owners: impl IntoIterator<Item = ProducerOwner>,
+    ) -> Result<Vec<FrameHeader>, AppendError> {
+        let parsed: Vec<_> =
+            batches.iter().map(|batch| ProducerBatch::parse(&batch.header, &batch.bytes)).collect();
+        let frames = core.log.append(batches, self.append_context(core, now))?;
+        for ((frame, batch), owner) in frames.iter().zip(parsed).zip(owners) {
+            let Some(batch) = batch else { continue };
+            core.producers.record(&batch, frame);
+            if let ProducerBatch::Plain(numbering) | ProducerBatch::Transactional(numbering) = batch {
+                core.producers.set_owner(numbering.producer.id, owner);
+            }
+        }
+        Ok(frames)
+    }
+
+    pub(super) fn append_context(&self, core: &PartitionCore, now: Now) -> AppendContext {
+        AppendContext {
+            leader_epoch: self.leader.leader_epoch(),
+            may_set_back: now.is_trusted,
+            now: now.timestamp,
+            high_watermark: self.leader.high_watermark(),
+            timestamp_type: match core.config.timestamp_type {
+                MessageTimestampType::CreateTime => TimestampType::CreateTime,
+                MessageTimestampType::LogAppendTime => TimestampType::LogAppendTime,
+            },
+        }
+    }
+
+    /// Returns how many queued batches go into the next write, at least one, or why the first must not be
+    /// appended. A later batch that must not be appended ends the group, so that replies stay in order.
+    pub(super) fn check_queued(&mut self, core: &mut PartitionCore) -> Result<usize, NotAppended> {
+        let bytes_max = core.append_bytes_max();
+        let (mut bytes, mut count) = (0, 0);
+        while let Some(QueuedBatch { batch, enlisted, pending }) = self.queued.get_mut(count) {
+            bytes += batch.bytes.len();
+            if count > 0 && bytes > bytes_max {
+                break;
+            }
+            let checked = match has_stream_failed(&mut self.broken, &pending.reply) {
+                true => Err(NotAppended::Dropped),
+                false => admission::admit(core, batch, pending.unknown_producer, *enlisted),
+            };
+            match checked {
+                Ok(()) => count += 1,
+                Err(first) if count == 0 => return Err(first),
+                Err(_) => break,
+            }
+        }
+        Ok(count)
+    }
+
+    /// Replies to the first queued batch without appending it.
+    pub(super) fn reply_to_first(&mut self, core: &mut PartitionCore, what: NotAppended) {
+        let Some(QueuedBatch { pending, .. }) = self.queued.pop_front() else { return };
+        match what {
+            NotAppended::Dropped => {}
+            NotAppended::Undecided => unreachable!("no batch is admitted before the first"),
+            NotAppended::DuplicateMarker => self.acknowledge_at_log_end(core, pending),
+            NotAppended::Refused(error) => self.refuse(pending, error),
+            NotAppended::Duplicate(original) => self.acknowledge_duplicate(core, pending, original),
+        }
+    }
+
+    /// Acknowledges a request once all that the log has now is committed.
+    pub(super) fn acknowledge_at_log_end(&mut self, core: &PartitionCore, pending: PendingReply) {
+        let ack = Ack {
+            base_offset: core.log.end_offset(),
+            append_time: Timestamp(0),
+            leader_epoch: self.leader.leader_epoch(),
+            log_start: core.log.start_offset(),
+            replicas_on_disk: 0,
+            chain: Chain::START,
+        };
+        self.waiters.queue_ack(pending, ack.base_offset, ack);
+    }
+
+    pub(super) fn acknowledge_duplicate(
+        &mut self,
+        core: &PartitionCore,
+        pending: PendingReply,
+        original: AppendedBatch,
+    ) {
+        core.metrics.duplicate_batches.increment(1);
+        let ack = Ack {
+            base_offset: original.base_offset,
+            append_time: original.append_time,
+            leader_epoch: original.leader_epoch,
+            log_start: core.log.start_offset(),
+            replicas_on_disk: 0,
+            chain: original.chain,
+        };
+        self.waiters.queue_ack(pending, original.end(), ack);
+    }
+
+    pub(super) fn on_appended(
+        &mut self,
+        core: &mut PartitionCore,
+        now: Now,
+        frames: &[FrameHeader],
+        replies: impl IntoIterator<Item = PendingReply>,
+    ) {
+        for (frame, pending) in frames.iter().zip(replies) {
+            let ack = Ack {
+                base_offset: frame.base_offset,
+                append_time: frame.append_time,
+                leader_epoch: frame.leader_epoch,
+                log_start: core.log.start_offset(),
+                replicas_on_disk: 0,
+                chain: frame.chain,
+            };
+            self.waiters.queue_ack(pending, frame.next_offset(), ack);
+            core.metrics.appended_records.increment(frame.next_offset().0 - frame.base_offset.0);
+            core.metrics.appended_bytes.increment(frame.frame_len() as u64);
+        }
+        if self.leader.in_sync().len() > 1 {
+            self.linger.on_appended(now.time, core.log.end_offset());
+        }
+        self.handle_input(core, now, LeaderInput::Appended { end: core.log.end_offset() });
+        core.on_appended(now);
+    }
+
+    /// Handles a failed append whose batches are queued again.
+    pub(super) fn on_append_error(&mut self, core: &mut PartitionCore, now: Now, kind: &AppendErrorKind) {
+        match kind {
+            AppendErrorKind::NoSpaceYet => self.awaits_space = true,
+            AppendErrorKind::DiskFull | AppendErrorKind::Exhausted(_) | AppendErrorKind::TooManySegments => {
+                core.on_shortage(kind);
+                self.refuse_queued(core, &RequestError::from(kind));
+            }
+            AppendErrorKind::Poisoned(_) => self.handle_input(core, now, LeaderInput::SyncFailed),
+            AppendErrorKind::Corrupt | AppendErrorKind::OffsetsExhausted => {
+                self.refuse_queued(core, &RequestError::from(kind));
+            }
+        }
+    }
+}

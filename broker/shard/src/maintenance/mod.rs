@@ -1,0 +1,9 @@
+//! The work that no request asks for. Each module has the schedule of one kind of work, and the methods of the shard that start it.
+
+pub(crate) mod compacting;
+pub(crate) mod idle;
+pub(crate) mod journaling;
+pub(crate) mod producer_memory;
+pub(crate) mod recovery_budget;
+pub(crate) mod scrubbing;
+pub(crate) mod timers;
