@@ -2,7 +2,6 @@
 
 use quire_host::clock::Now;
 use quire_protocol::TopicPartition;
-use quire_storage::disk::Disk;
 
 use crate::Shard;
 use crate::disk::task::Task;

@@ -2,7 +2,6 @@
 
 use quire_protocol::{ErrorCode, TopicPartition};
 use quire_storage::CloseError;
-use quire_storage::disk::Disk;
 use tokio::sync::oneshot;
 
 use crate::Shard;

@@ -6,7 +6,6 @@ use quire_engine::replication::Completeness;
 use quire_host::clock::Now;
 use quire_protocol::advice::Sentence;
 use quire_protocol::{TopicPartition, command, sentence};
-use quire_storage::disk::Disk;
 use quire_storage::{OpenError, RecoveryReport};
 
 use super::closing::{closing_error, confirm_closed};
