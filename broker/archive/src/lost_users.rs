@@ -18,12 +18,20 @@ pub enum RestoredUser {
 }
 
 /// Adds the users that were revoked or deleted after this catalog as revoked, so that a restore to an earlier point admits none of them.
+/// Returns the metadata records of the newest catalog, if there is one.
 ///
 /// # Errors
 /// If the bucket fails.
-pub async fn add_later_revocations(bucket: &dyn Bucket, catalog: &mut Catalog) -> Result<(), BucketError> {
-    let newest = catalog::load_intact(bucket, &catalog.cluster_id, u64::MAX).await?;
-    if let Some(Catalog { users, revoked_users: Some(mut later), .. }) = newest {
+pub async fn add_later_revocations(
+    bucket: &dyn Bucket,
+    catalog: &mut Catalog,
+) -> Result<Option<Vec<Vec<u8>>>, BucketError> {
+    let Some(Catalog { users, revoked_users, records, .. }) =
+        catalog::load_intact(bucket, &catalog.cluster_id, u64::MAX).await?
+    else {
+        return Ok(None);
+    };
+    if let Some(mut later) = revoked_users {
         let remaining = users.iter().collect_set();
         later.extend(catalog.users.iter().filter(|name| !remaining.contains(name)).cloned());
         catalog.users.extend(later.iter().cloned());
@@ -31,7 +39,7 @@ pub async fn add_later_revocations(bucket: &dyn Bucket, catalog: &mut Catalog) -
         catalog.users.dedup();
         catalog.revoked_users.get_or_insert_default().extend(later);
     }
-    Ok(())
+    Ok(Some(records))
 }
 
 /// Returns a warning for each user that cannot log in, or whose revocation does not hold.

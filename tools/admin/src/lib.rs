@@ -12,6 +12,7 @@ pub mod group;
 pub mod kafka;
 pub mod mirror;
 pub mod profile;
+pub mod question;
 pub mod quota;
 pub mod topic;
 pub mod transaction;
@@ -19,6 +20,6 @@ pub mod user;
 
 mod election;
 mod preview;
-mod question;
 mod retry;
+mod secret;
 mod waiting;

@@ -27,12 +27,18 @@ pub fn is_confirmed(question: &str) -> bool {
 }
 
 /// Prints the warnings about a loss that the command foresees. If there are any, fails unless the user accepts them.
+///
+/// # Errors
+/// As [`require_confirmation`].
 pub fn accept_warnings(warnings: &[String], yes: bool, what: &str) -> Result<(), Failure> {
     warnings.iter().for_each(|warning| output::note(&format!("warning: {warning}")));
     if warnings.is_empty() || yes { Ok(()) } else { require_confirmation("Continue?", what) }
 }
 
 /// Fails unless the user confirms on a terminal; scripts need `--yes`. The error starts with `what`.
+///
+/// # Errors
+/// If the user declines, or there is no terminal.
 pub fn require_confirmation(question: &str, what: &str) -> Result<(), Failure> {
     if !is_interactive() {
         return Err(Failure::failed(format!("{what}: there is no terminal to ask on"))

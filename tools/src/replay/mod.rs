@@ -18,6 +18,7 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use futures_util::FutureExt;
+use quire_admin::question;
 use quire_client::{
     Client, ConsumedRecord, DeadLetter, Extent, Position, Replay, ReplayBuilder, ReplayControl, SendError,
     Speed,
@@ -138,6 +139,9 @@ pub struct ReplayArgs {
     /// Only say how many records over what time it would be
     #[arg(long)]
     dry_run: bool,
+    /// With --into: copy the records even if more users can read them there
+    #[arg(short, long, requires = "into")]
+    yes: bool,
     /// How a record is written (in 'quire produce', -f is --file)
     #[arg(short, long, value_name = "TEMPLATE", conflicts_with = "json", allow_hyphen_values = true)]
     format: Option<Template>,
@@ -302,7 +306,10 @@ async fn replay(
         && args.skip_copied.is_none()
         && client.cluster_id() == other.cluster_id()
     {
-        access_preview::print(client, access_preview::copy_of(&args.topic, into), false).await;
+        let preview = access_preview::print(client, access_preview::copy_of(&args.topic, into), false).await;
+        if !preview.warnings.is_empty() && !args.yes && !args.dry_run {
+            question::require_confirmation("Copy the records anyway?", "nothing was copied")?;
+        }
     }
     let producing = match &args.into {
         Some(into) => {

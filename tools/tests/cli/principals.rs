@@ -57,6 +57,9 @@ fn a_new_name_opens_no_records_without_a_warning() {
     assert!(
         run(&home, &format!("replay {aside} --into open --dry-run")).contains("\"analyst\" gains access")
     );
+    let copy = format!("replay {aside} --into open --flat-out");
+    assert!(home.expect_failure(&words(&copy), 1).contains("nothing was copied"));
+    run(&home, &format!("{copy} --yes"));
 }
 
 #[test]
@@ -283,6 +286,59 @@ fn a_restore_keeps_revocations_and_warns_of_a_new_name() {
     assert!(home.stdout(&words(&restore)).contains("user \"bob\" stays revoked"));
     assert_eq!(["bob", "ann"].map(|name| describe(&home, name)["status"].clone()), ["revoked", "reserved"]);
     create_user(&home, "ann", "--password");
+}
+
+#[test]
+fn a_restore_to_an_earlier_point_gives_back_no_access_that_was_taken_away() {
+    let bucket = tempfile::tempdir().expect("a folder");
+    let start = || {
+        let home = Home::new();
+        let (broker, _) = Dev::spawn_with(&home, &[], &[("QUIRE_ARCHIVE_URL", bucket.path())]);
+        (home, broker)
+    };
+    let (home, broker) = start();
+    run(&home, "archive enable --yes");
+    run(&home, "topic create orders --partitions 1");
+    run(&home, "produce orders one");
+    for name in ["kept", "removed", "denied"] {
+        create_user(&home, name, "--may consume:orders");
+    }
+    run(&home, "archive checkpoint");
+    let at = quire_command::time::show(quire_command::time::now());
+    run(&home, "acl remove removed consume --prefix orders --yes");
+    run(&home, "acl add denied consume --topic orders --deny --yes");
+    run(&home, "produce orders two");
+    run(&home, "archive checkpoint");
+    drop(broker);
+
+    let (home, _broker) = start();
+    let report = home.stdout(&["archive", "restore", path(bucket.path()), "--at", &at]);
+    assert_eq!(home.stdout(&words("consume orders --no-follow")), "one\n");
+    for (name, exit) in [("kept", 0), ("removed", 1), ("denied", 1)] {
+        assert_eq!(report.contains(&format!("\"{name}\" lost permissions")), exit == 1, "{report}");
+        create_user(&home, name, "");
+        home.output(&words(&format!("acl check {name} consume --topic orders")), exit);
+    }
+}
+
+#[test]
+fn copied_permissions_open_no_deleted_topic_and_make_no_administrator_unasked() {
+    let source = Dev::start();
+    let standby = Dev::with_topic("secret");
+    run(&standby.home, "produce secret one");
+    run(&standby.home, "topic delete secret");
+    let bootstrap = source.ready["kafka"].as_str().expect("it serves Kafka's clients");
+    let config = standby
+        .home
+        .file("quire.toml", format!("[mirror.sources.old]\nbootstrap = ['{bootstrap}']\ntls = false\n"));
+    run(&source.home, "acl add fay consume --prefix sec");
+    run(&source.home, "acl add ops alter --cluster --yes");
+
+    let refusal = standby
+        .home
+        .expect_failure(&words(&format!("mirror acls old --execute --config {}", path(&config))), 1);
+    assert!(refusal.contains("own topics, such as \"secret\""), "{refusal}");
+    assert!(refusal.contains("ops becomes an administrator"), "{refusal}");
 }
 
 #[test]

@@ -225,10 +225,12 @@ fn an_undo_restores_the_offsets_of_a_stopped_group_and_can_be_undone() {
     assert_eq!(offsets("group reset billing --to beginning"), json!([0, 0]));
     let planned = dev.home.json(&words("group reset billing --undo --dry-run --json"));
     assert_eq!(Vec::from_iter(planned.iter().map(|it| it["to"].as_u64())), [Some(7), None]);
-    assert_eq!(offsets("group reset billing --undo"), json!([7, null]));
+    let refusal = dev.home.expect_failure(&words("group reset billing --undo"), 1);
+    assert!(refusal.contains("skips 7 records") && refusal.contains("--yes"), "{refusal}");
+    assert_eq!(offsets("group reset billing --undo --yes"), json!([7, null]));
     assert_eq!(offsets("group reset billing --undo"), json!([0, 0]));
     dev.home.stdout(&words("topic trim orders --partition 0 --before 8 --yes"));
-    assert_eq!(offsets("group reset billing --undo --partition 0"), json!([8, 0]));
+    assert_eq!(offsets("group reset billing --undo --partition 0 --yes"), json!([8, 0]));
     assert_eq!(offsets("group reset billing --undo --partition 1"), json!([8, null]));
     let repeated = dev.home.expect_failure(&words("group reset billing --undo --partition 1"), 1);
     assert!(repeated.contains("has no reset left to undo"), "{repeated}");

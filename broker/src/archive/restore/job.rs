@@ -27,6 +27,7 @@ use quire_shard::error::{RequestError, Result};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
+use super::permissions::apply_later_restrictions;
 use super::{JobState, RestoreOptions, RestoreReport, not_possible, offsets};
 use crate::archive::Archive;
 use crate::archive::copied::copied_advice;
@@ -82,9 +83,10 @@ impl RestoreJob {
         match self.options.topic {
             Some(_) => Box::pin(self.copy_topic()).await,
             None => {
-                add_later_revocations(&**self.archive.bucket()?, &mut self.catalog)
-                    .await
-                    .map_err(|error| not_possible(error.message))?;
+                let newest = add_later_revocations(&**self.archive.bucket()?, &mut self.catalog).await;
+                if let Some(newest) = newest.map_err(|error| not_possible(error.message))? {
+                    self.warnings.extend(apply_later_restrictions(&mut self.catalog.records, &newest));
+                }
                 Box::pin(self.restore_cluster()).await
             }
         }

@@ -6,6 +6,7 @@
 
 mod job;
 mod offsets;
+mod permissions;
 mod topic;
 mod unfinished;
 

@@ -54,6 +54,7 @@ pub(super) async fn run(client: &Client, args: &TokenArgs) -> Result<(), Failure
 async fn create(client: &Client, args: &TokenArgs) -> Result<(), Failure> {
     let age = args.hours.map_or(limits::TOKEN_AGE_DEFAULT, |hours| Duration::from_secs(hours * 3600));
     let token = client.admin().create_join_token(age).await?;
+    crate::secret::make_stdout_private();
     match args.output.json {
         true => {
             output::print_json(&NewTokenJson { id: id_of(&token), token, expires_in_seconds: age.as_secs() })?

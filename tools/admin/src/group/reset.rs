@@ -64,7 +64,7 @@ pub struct ResetArgs {
     /// Only show what it would do
     #[arg(long)]
     dry_run: bool,
-    /// Do not ask; a script needs this only if a live reset warns
+    /// Do not ask; a script needs this only if a live reset or an undo warns
     #[arg(short, long)]
     yes: bool,
     #[command(flatten)]

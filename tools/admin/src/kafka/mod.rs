@@ -121,6 +121,10 @@ async fn client_config(choice: &ClusterChoice, args: &ConfigArgs) -> Result<(), 
         warn_if_plaintext(args).await;
     }
     let servers = bootstrap_servers(choice, args).await?;
+    // The settings hold a key, or a place for the password.
+    if args.target.security == Some(KafkaSecurity::Mtls) || access.login.is_some() {
+        crate::secret::make_stdout_private();
+    }
     output::print(&args.library.settings(&servers, &access))
 }
 

@@ -5,7 +5,8 @@ use std::path::Path;
 use quire_client::Profile;
 use quire_command::failure::Failure;
 use quire_command::{choice, output};
-use rustix::fs::{FileType, Mode, fchmod, fstat};
+
+use crate::secret::make_stdout_private;
 
 /// A file, or standard output.
 pub(super) struct Destination<'a>(Option<&'a Path>);
@@ -37,20 +38,12 @@ impl<'a> Destination<'a> {
     }
 
     pub(super) fn write(&self, profile: &Profile) -> Result<(), Failure> {
-        let Some(file) = self.0 else { return print(profile) };
+        let Some(file) = self.0 else {
+            make_stdout_private();
+            return output::print(&profile.to_toml());
+        };
         choice::with_stored_transport(profile.clone(), file).save(file)?;
         output::note(&format!("wrote {}", file.display()));
         Ok(())
     }
-}
-
-/// If the shell has redirected standard output to a file, makes that file private first.
-fn print(profile: &Profile) -> Result<(), Failure> {
-    let stdout = std::io::stdout();
-    let is_file =
-        fstat(&stdout).is_ok_and(|about| FileType::from_raw_mode(about.st_mode) == FileType::RegularFile);
-    if is_file && fchmod(&stdout, Mode::RUSR | Mode::WUSR).is_err() {
-        output::note("the profile holds a key: see that only its owner can read the file");
-    }
-    output::print(&profile.to_toml())
 }

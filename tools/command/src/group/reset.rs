@@ -112,7 +112,7 @@ pub struct Plan {
     pub forget: BTreeMap<TopicPartition, ForgottenOffset>,
     /// Sentences about partitions that the plan leaves out, open transactions, and a share group's records in flight.
     pub notes: Vec<String>,
-    /// Whether a note warns that members may fail, or skip records of partitions that the reset does not move.
+    /// Whether a note warns that members may fail, or skip records that the user has not asked to skip.
     pub has_side_effects: bool,
     /// Whether the reset creates the group.
     pub is_new_group: bool,
@@ -284,7 +284,7 @@ pub async fn plan(client: &Client, request: &Request) -> Result<Plan, Failure> {
         note_records_in_flight(share, &mut plan);
     } else if request.is_live && !plan.is_empty() {
         let warnings = warnings::before_live_reset(&snapshot(client, &request.group).await?, &plan.offsets());
-        plan.has_side_effects = !warnings.is_empty();
+        plan.has_side_effects |= !warnings.is_empty();
         plan.notes.extend(warnings.iter().map(|warning| format!("warning: {warning}")));
     }
     Ok(plan)
@@ -480,6 +480,7 @@ fn note_effects_of_undo(plan: &mut Plan, undoable: usize) {
     }
     let skipped: u64 = plan.changes.iter().map(OffsetChange::skipped).sum();
     if skipped > 0 {
+        plan.has_side_effects = true;
         plan.notes.push(format!(
             "warning: this undo skips {}, because the last reset or undo moved the group back",
             counted(skipped, "record")

@@ -24,7 +24,7 @@ use serde_json::json;
 use super::sources::ConfigArg;
 use crate::acl::EntryJson;
 use crate::question;
-use plan::{PlannedAcl, plan_acls};
+use plan::{PlannedAcl, makes_administrator, plan_acls};
 use users::ClosedNames;
 
 pub(super) fn no_authorizer_note() -> String {
@@ -42,7 +42,7 @@ pub struct AclsArgs {
     /// Add the entries that this cluster lacks, and the revocations of a Quire source; nothing is removed
     #[arg(long)]
     execute: bool,
-    /// Do not ask if entries are left out, or clients would lose access; a script needs this in those cases
+    /// Do not ask if the command warns of left-out entries or of a change of access; a script needs this in those cases
     #[arg(short, long, requires = "execute")]
     yes: bool,
     #[command(flatten)]
@@ -89,8 +89,10 @@ async fn copy(client: &Client, source: &Source, acls: &[SourceAcl], args: &AclsA
     names.add_to(&mut changes);
     let cuts_off_clients = changes != AccessChanges::default()
         && !access_preview::print(client, changes, !args.execute).await.warnings.is_empty();
+    let excess = describe_excess_access(client, source, &stored, &missing, &plan).await?;
+    excess.iter().for_each(|warning| output::note(&format!("warning: {}", one_line(warning))));
     if args.execute && !args.yes {
-        confirm(&plan, cuts_off_clients)?;
+        confirm(&plan, cuts_off_clients || !excess.is_empty())?;
     }
 
     // The names are closed first, so that no grant is in force without its revocation.
@@ -127,8 +129,47 @@ async fn copy(client: &Client, source: &Source, acls: &[SourceAcl], args: &AclsA
     Ok(())
 }
 
-/// Fails if a client would have less access here than it has now or at the source, unless the user accepts that.
-fn confirm(plan: &[PlannedAcl], cuts_off_clients: bool) -> Result<(), Failure> {
+/// Returns a warning for each new administrator, and for each grant on a mirror that a user of the source has here but not there.
+async fn describe_excess_access(
+    client: &Client,
+    source: &Source,
+    stored: &BTreeSet<AclBinding>,
+    missing: &BTreeSet<AclBinding>,
+    plan: &[PlannedAcl],
+) -> Result<Vec<String>, Failure> {
+    let administrators = missing.iter().filter(|entry| makes_administrator(entry));
+    let mut warnings = Vec::from_iter(administrators.map(|entry| {
+        format!(
+            "{} becomes an administrator of this cluster, and can read all its topics",
+            principal_of(entry)
+        )
+    }));
+
+    let at_source = plan.iter().filter_map(|planned| planned.entry.as_ref()).collect_set();
+    let mut mirrors = client.admin().describe_mirrors(&TopicSelection::All).await?;
+    mirrors.retain(|mirror| mirror.source == source.name());
+    let grants =
+        stored.iter().filter(|entry| entry.resource_type == ResourceType::Topic && !entry.is_denial());
+    let on_mirrors = grants.filter(|entry| mirrors.iter().any(|mirror| entry.covers(&mirror.name)));
+
+    for entry in on_mirrors.filter(|entry| !at_source.contains(entry)) {
+        // An earlier run has reserved the names of the source's users, also of those that the source has deleted since.
+        let is_of_source = at_source.iter().any(|other| other.principal == entry.principal)
+            || client.admin().describe_principal(&entry.principal).await.is_ok_and(|known| known.is_reserved);
+        if is_of_source {
+            warnings.push(format!(
+                "{} may {} here, but not at the source; remove it with {}",
+                principal_of(entry),
+                describe_binding(entry),
+                advice!("acl remove")
+            ));
+        }
+    }
+    Ok(warnings)
+}
+
+/// Fails if an entry is left out or another warning was printed, unless the user accepts that.
+fn confirm(plan: &[PlannedAcl], has_warned: bool) -> Result<(), Failure> {
     let left_out = Vec::from_iter(plan.iter().filter(|planned| planned.is_left_out));
     let warnings = left_out.iter().map(|planned| {
         format!("an entry for {} is left out: {}", planned.source_principal, planned.notes.concat())
@@ -136,7 +177,7 @@ fn confirm(plan: &[PlannedAcl], cuts_off_clients: bool) -> Result<(), Failure> {
     for warning in warnings.collect_set() {
         output::note(&format!("warning: {}", one_line(&warning)));
     }
-    if left_out.is_empty() && !cuts_off_clients {
+    if left_out.is_empty() && !has_warned {
         return Ok(());
     }
     question::require_confirmation("Copy the permissions anyway?", "nothing was changed")
@@ -180,6 +221,13 @@ async fn protect_own_topics(
     for mirror in mirrors.iter().filter(|mirror| mirror.source == source.name()) {
         others.remove(&mirror.name);
     }
+    // An undeletion would bring their records under the grant.
+    let deleted = client.admin().list_deleted_topics().await?.topics.into_iter().map(|topic| topic.name);
+    others.extend(
+        deleted.filter(|name| {
+            !mirrors.iter().any(|mirror| mirror.source == source.name() && mirror.name == *name)
+        }),
+    );
     for planned in plan.iter_mut().filter(|planned| !planned.is_left_out) {
         let Some(entry) = planned.entry.as_ref().filter(|entry| entry.resource_type == ResourceType::Topic)
         else {

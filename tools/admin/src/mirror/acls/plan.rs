@@ -135,16 +135,18 @@ fn cautions(entry: &AclBinding) -> Vec<String> {
             ),
         ),
         (entry.has_host(), "the host must be the address from which the client reaches this cluster"),
-        (
-            !is_denial && matches!(target, (ResourceType::Cluster, Operation::Alter | Operation::All)),
-            "it makes its principal an administrator of this cluster",
-        ),
+        (makes_administrator(entry), "it makes its principal an administrator of this cluster"),
         (
             is_denial && target == (ResourceType::Group, Operation::Alter),
             "it refuses offset commits without a membership",
         ),
     ];
     cautions.into_iter().filter(|(applies, _)| *applies).map(|(_, caution)| caution.to_owned()).collect()
+}
+
+pub(super) fn makes_administrator(entry: &AclBinding) -> bool {
+    let target = (entry.resource_type, entry.operation);
+    !entry.is_denial() && matches!(target, (ResourceType::Cluster, Operation::Alter | Operation::All))
 }
 
 pub(super) fn user_of(acl: &SourceAcl) -> Option<&str> {
