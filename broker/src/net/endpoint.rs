@@ -33,6 +33,16 @@ pub(crate) fn open(
     Ok((open_on_socket(guard.socket(), Some(server), reset_key)?, guard))
 }
 
+/// Like [`open`], on a socket that is bound already.
+pub(crate) fn open_guarded(
+    socket: Socket,
+    server: ServerConfig,
+    reset_key: ResetKey,
+) -> io::Result<(Endpoint, SocketGuard)> {
+    let guard = SocketGuard::new(quire_transport::socket(socket.into())?)?;
+    Ok((open_on_socket(guard.socket(), Some(server), reset_key)?, guard))
+}
+
 pub(crate) fn open_client(from: IpAddr, reset_key: ResetKey, sockets: &Sockets) -> io::Result<Endpoint> {
     let socket = bind(SocketAddr::new(from, 0), sockets)?;
     open_on_socket(socket, None, reset_key)
@@ -81,7 +91,13 @@ fn bind(address: SocketAddr, sockets: &Sockets) -> io::Result<Arc<dyn AsyncUdpSo
     }
 }
 
-fn udp_socket(listen: SocketAddr) -> io::Result<Socket> {
+pub(crate) fn udp_socket(listen: SocketAddr) -> io::Result<Socket> {
+    let socket = unbound_udp_socket(listen)?;
+    socket.bind(&listen.into())?;
+    Ok(socket)
+}
+
+pub(crate) fn unbound_udp_socket(listen: SocketAddr) -> io::Result<Socket> {
     let socket = Socket::new(Domain::for_address(listen), Type::DGRAM, Some(Protocol::UDP))?;
     enlarge_buffers(&socket);
     // Systems differ in their default, and some have no dual-stack sockets.
@@ -90,7 +106,6 @@ fn udp_socket(listen: SocketAddr) -> io::Result<Socket> {
     {
         tracing::warn!(%listen, %error, "this address serves IPv6 only");
     }
-    socket.bind(&listen.into())?;
     socket.set_nonblocking(true)?;
     Ok(socket)
 }

@@ -1,11 +1,12 @@
 //! Accepts connections from other brokers, negotiates the version, and dispatches their requests.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use prost::Message;
-use quinn::{Connection, Incoming, RecvStream, SendStream, ServerConfig, VarInt};
+use quinn::{Connection, Endpoint, Incoming, RecvStream, SendStream, ServerConfig, VarInt};
 use quire_base::tasks::spawn;
 use quire_protocol::rpc::PROTOCOL_VERSION;
 use quire_protocol::rpc::peer::{self, Failure, HelloRequest, HelloResponse, request, response};
@@ -15,6 +16,7 @@ use quire_protocol::{BrokerId, ErrorCode, limits};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
+use super::data_sockets::Route;
 use super::lane::Lane;
 use super::paths::PathSample;
 use super::{PeersInner, failure, message};
@@ -78,27 +80,71 @@ impl Drop for ConnectionGuard<'_> {
     }
 }
 
+/// Accepts connections on all sockets of the peer port.
+#[derive(Clone)]
+struct Acceptor {
+    shared: Arc<PeersInner>,
+    server: Arc<ServerConfig>,
+    handshakes: Arc<Semaphore>,
+}
+
 /// Accepts until the endpoint is closed. Runs on the control runtime.
 pub(super) async fn accept_all(shared: Arc<PeersInner>) {
     let server = Arc::new(super::endpoint::server_config(Arc::clone(&shared.tls.server)));
-    let handshakes = Arc::new(Semaphore::new(limits::HANDSHAKES_MAX));
-    while let Some(incoming) = shared.listening.accept().await {
-        let Ok(handshake) = Arc::clone(&handshakes).try_acquire_owned() else {
-            incoming.ignore();
-            continue;
+    let acceptor = Acceptor { shared, server, handshakes: Arc::new(Semaphore::new(limits::HANDSHAKES_MAX)) };
+    while let Some(incoming) = acceptor.shared.listening.accept().await {
+        let is_data = Lane::from_connection_id(&incoming.orig_dst_cid()) == Lane::Data;
+        if is_data && incoming.may_retry() && acceptor.move_to_own_socket(&incoming) {
+            let _ = incoming.retry();
+        } else {
+            acceptor.accept(incoming);
+        }
+    }
+}
+
+impl Acceptor {
+    /// Returns whether the caller's next packets will arrive at a socket of its own.
+    fn move_to_own_socket(&self, incoming: &Incoming) -> bool {
+        let _on_data = self.shared.data.enter();
+        match self.shared.data_sockets.route(self.shared.address, incoming) {
+            Route::Listening => false,
+            Route::Existing => true,
+            Route::New(endpoint) => {
+                spawn(self.clone().accept_while_used(endpoint, incoming.remote_address()));
+                true
+            }
+        }
+    }
+
+    /// Accepts on a caller's own socket, and closes the socket once it has no connections.
+    async fn accept_while_used(self, endpoint: Endpoint, caller: SocketAddr) {
+        loop {
+            match timeout(limits::PEER_DATA_IDLE_TIME_MAX, endpoint.accept()).await {
+                Ok(Some(incoming)) => self.accept(incoming),
+                // The broker is stopping, and closes the socket after the connections.
+                Ok(None) => return,
+                Err(_) if endpoint.open_connections() == 0 => return self.shared.data_sockets.close(caller),
+                Err(_) => {}
+            }
+        }
+    }
+
+    fn accept(&self, incoming: Incoming) {
+        let Ok(handshake) = Arc::clone(&self.handshakes).try_acquire_owned() else {
+            return incoming.ignore();
         };
         // Under load, validate the address with a QUIC retry, so that a spoofed one costs only this packet.
-        if handshakes.available_permits() < limits::HANDSHAKES_MAX / 2 && incoming.may_retry() {
+        if self.handshakes.available_permits() < limits::HANDSHAKES_MAX / 2 && incoming.may_retry() {
             let _ = incoming.retry();
-            continue;
+            return;
         }
+
         let lane = Lane::from_connection_id(&incoming.orig_dst_cid());
         let runtime = match lane {
-            Lane::Control => &shared.control,
-            Lane::Data => &shared.data,
+            Lane::Control => &self.shared.control,
+            Lane::Data => &self.shared.data,
         };
-        let shared = Arc::clone(&shared);
-        let server = Arc::clone(&server);
+        let Acceptor { shared, server, .. } = self.clone();
         runtime.spawn(async move {
             let Some(connection) = handshake_with(&shared, incoming, &server, lane).await else { return };
             drop(handshake);

@@ -5,6 +5,8 @@
 //! Peers ─────┤                                             ├─► the other broker's peer address ─► routes
 //!            └ data links ───► four sockets for bulk ──────┘
 //! ```
+//! On Linux, [`data_sockets`] keeps the datagrams of accepted data connections away from the control runtime.
+//!
 //! A broker sends requests on the connections that it opened, and serves those that it accepted. A *link* is the outgoing connection
 //! to one broker in one lane. It connects on demand, one attempt at a time, with exponential backoff. During a backoff, calls fail
 //! at once.
@@ -17,6 +19,7 @@ use quire_protocol::advice::Sentence;
 mod accept;
 pub(crate) mod append;
 pub(crate) mod certificates;
+mod data_sockets;
 mod lane;
 mod link;
 mod lookup;
@@ -57,6 +60,7 @@ use crate::tls::issuers::TlsError;
 use crate::tls::peers::{PeerTls, RevokedSerials};
 use crate::tls::trust::Trust;
 use accept::InboundConnections;
+use data_sockets::DataSockets;
 use lane::Lane;
 use link::Link;
 pub(crate) use paths::PeerPath;
@@ -152,6 +156,7 @@ struct PeersInner {
     control_calls: Endpoint,
     data_calls: Vec<Endpoint>,
     socket: Mutex<Option<SocketGuard>>,
+    data_sockets: DataSockets,
     tls: PeerTls,
     links: Mutex<Links>,
     accepted: InboundConnections,
@@ -182,16 +187,16 @@ impl Peers {
         let tls = PeerTls::new(&options.trust, &options.certificate, &options.revoked)?;
         let listening = |source| PeersOpenError::Listen { address: options.listen, source };
         // An endpoint is driven by the runtime on which it is created.
-        let (endpoint, socket, control_calls) = {
+        let ((endpoint, socket, data_sockets), control_calls) = {
             let _on_control = options.control.enter();
             // Each connection gets its lane's transport settings when it is accepted.
             let server = endpoint::server_config(Arc::clone(&tls.server));
-            let (endpoint, socket) =
-                endpoint::open(options.listen, server, options.reset_key.clone(), &options.sockets)
+            let listener =
+                DataSockets::listen(options.listen, server, options.reset_key.clone(), &options.sockets)
                     .map_err(listening)?;
             let calls =
                 endpoint::open_client(options.listen.ip(), options.reset_key.clone(), &options.sockets);
-            (endpoint, socket, calls.map_err(listening)?)
+            (listener, calls.map_err(listening)?)
         };
         let data_calls = (0..DATA_ENDPOINTS)
             .map(|_| endpoint::open_client(options.listen.ip(), options.reset_key.clone(), &options.sockets))
@@ -209,6 +214,7 @@ impl Peers {
             control_calls,
             data_calls,
             socket: Mutex::new(Some(socket)),
+            data_sockets,
             tls,
             links: Mutex::default(),
             accepted: InboundConnections::new(),
@@ -472,13 +478,15 @@ impl Drop for PeersGuard {
     fn drop(&mut self) {
         let shared = &self.0.shared;
         shared.close_connections();
+        shared.data_sockets.close_all();
         *lock(&shared.socket) = None;
     }
 }
 
 impl PeersInner {
-    fn endpoints(&self) -> impl Iterator<Item = &Endpoint> {
-        [&self.listening, &self.control_calls].into_iter().chain(&self.data_calls)
+    fn endpoints(&self) -> Vec<Endpoint> {
+        let fixed = [&self.listening, &self.control_calls].into_iter().chain(&self.data_calls);
+        fixed.cloned().chain(self.data_sockets.endpoints()).collect()
     }
 
     fn close_connections(&self) {

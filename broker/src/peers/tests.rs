@@ -125,6 +125,48 @@ async fn a_broker_is_known_by_its_certificate_and_reached_in_both_lanes() {
     assert_eq!(id_seen_by_server(&called).await, Ok(1), "a broker may call itself");
 }
 
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn a_data_connection_works_while_the_control_thread_is_blocked() {
+    let cluster = Cluster::new();
+    let control = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(1)
+        .enable_all()
+        .build()
+        .expect("a runtime");
+    let identity = cluster.issue_identity(&broker_subject(BrokerId(1), &[]));
+    let options = PeersOptions { control: control.handle().clone(), ..cluster.options(1, &identity) };
+    let called = Peers::open(options).expect("it opens");
+    let caller = cluster.open_peers(2);
+    serve_echo(&called);
+    set_peer_address(&caller, &called, 1);
+    let (mut send, mut recv) =
+        caller.open_stream(BrokerId(1), StreamKind::Replicate, 0).await.expect("opened");
+
+    let (on_blocked, blocked) = tokio::sync::oneshot::channel();
+    let (unblock, unblocked) = std::sync::mpsc::channel::<()>();
+    control.spawn(async move { (on_blocked.send(()), unblocked.recv()) });
+    blocked.await.expect("the task runs");
+    send.write_all(b"frames").await.expect("written");
+    send.finish().expect("open");
+    let echo = timeout(TIMEOUT, recv.read_to_end(100)).await;
+    drop(unblock);
+    control.shutdown_background();
+    assert_eq!(echo.expect("it needs no control thread").expect("read"), b"frames");
+}
+
+#[tokio::test]
+async fn a_second_broker_cannot_share_the_peer_port() {
+    let cluster = Cluster::new();
+    let (called, caller, _) = cluster.server_and_caller();
+    caller.open_stream(BrokerId(1), StreamKind::Replicate, 0).await.expect("opened");
+    let identity = cluster.issue_identity(&broker_subject(BrokerId(3), &[]));
+    let second = Peers::open(PeersOptions { listen: called.address(), ..cluster.options(3, &identity) });
+    assert!(
+        matches!(second, Err(PeersOpenError::Listen { source, .. }) if source.kind() == io::ErrorKind::AddrInUse)
+    );
+}
+
 #[tokio::test]
 async fn requests_and_streams_are_unavailable_until_they_are_registered() {
     let cluster = Cluster::new();
