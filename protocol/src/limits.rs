@@ -336,12 +336,6 @@ pub const CERTIFICATE_NAMES_MAX: usize = 64;
 pub const SHARD_QUEUE_EVENTS: usize = 4096;
 /// Events one shard applies before it flushes.
 pub const SHARD_ROUND_EVENTS: usize = 1024;
-/// A shard counts as busy once it handles this many requests in one round.
-pub const BUSY_ROUND_REQUESTS_MIN: usize = 4;
-/// A shard is no longer busy after this many smaller rounds in a row.
-pub const BUSY_ROUNDS: u8 = 4;
-/// How long a network thread polls for a busy shard's next request before it sleeps.
-pub const BUSY_POLL_TIME: Duration = Duration::from_micros(100);
 /// Requests waiting for the metadata log.
 pub const METADATA_QUEUE_REQUESTS: usize = 256;
 /// Concurrent topic changes that the active controller's broker proposes for its clients; also the limit for
@@ -501,14 +495,6 @@ pub const RAFT_MESSAGE_ITEMS_MAX: usize = 256 * 1024;
 pub const FLUSHERS: usize = 16;
 /// Logs being opened, recovered or closed at once, in addition to the file jobs of open logs.
 pub const OPENERS: usize = 16;
-/// Largest sync that an otherwise idle shard runs on its own thread, which saves two thread switches (bytes).
-pub const LONE_SYNC_BYTES_MAX: u64 = 128 * 1024;
-/// A sync on the shard's own thread that takes longer than this indicates a slow disk.
-pub const LONE_SYNC_TIME_MAX: Duration = Duration::from_millis(2);
-/// After a slow sync on the shard's thread, the flushers run all syncs for this multiple of its duration.
-pub const LONE_SYNC_PAUSE_FACTOR: u32 = 10;
-/// The longest time for which syncs stay with the flushers; also used after two slow syncs in a row.
-pub const LONE_SYNC_PAUSE_MAX: Duration = Duration::from_secs(1);
 /// A sync that takes longer is logged.
 pub const SLOW_SYNC_TIME: Duration = Duration::from_secs(1);
 

@@ -126,7 +126,7 @@ fn block_on(work: impl Future<Output = Result<Exit, Failure>>) -> Result<Exit, F
     outcome
 }
 
-/// Uses half of the processors: shards have their own threads, and migrating connections lose cache locality.
+/// Uses half of the processors: shards and the disk have their own threads, and migrating connections lose cache locality.
 fn network_threads() -> usize {
     let processors = std::thread::available_parallelism().map_or(1, std::num::NonZeroUsize::get);
     processors.div_ceil(2)

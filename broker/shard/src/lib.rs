@@ -54,6 +54,7 @@ pub use crate::handle::reply::{OnceReply, ProduceReply, Reply, ReplyCollector};
 pub use crate::handle::request::{CopyContent, CopyReply, CopyRequest, Permit, ProduceRequest};
 pub use crate::handle::{PartitionHandle, PartitionRole, PartitionState, SharedPartition, Watermarks};
 pub use crate::leader::feed;
+use crate::leader::linger::Lingers;
 pub use crate::leader::refill::fetch_refill;
 pub use crate::leader::resuming::{RefillData, RefillRequest};
 pub use crate::link::{Downlink, ForFollower, SlotMessage, Uplink};
@@ -72,6 +73,9 @@ pub use crate::partition::state::Limits;
 use crate::slots::Slot;
 use crate::slots::closing::{CloseReason, ShardShutdown, deleted_error};
 use crate::slots::replication::FollowedLeaders;
+
+/// A partition's deadline that is at least this far away is not cancelled or postponed.
+const KEPT_DEADLINE_DISTANCE_MIN: Duration = Duration::from_secs(1);
 
 /// The location of a broker's logs.
 #[derive(Debug, Clone)]
@@ -114,6 +118,7 @@ pub struct Shard {
     /// Whether a log has found new holes since the thread last asked.
     has_new_holes: bool,
     compacting: CompactionPass,
+    lingers: Lingers,
     journaled: JournaledLogs,
     idle: IdleLogs,
     backlog: RecoveryBacklog,
@@ -148,6 +153,7 @@ impl Shard {
             scrubbing: None,
             has_new_holes: false,
             compacting: CompactionPass::default(),
+            lingers: Lingers::default(),
             journaled: JournaledLogs::default(),
             idle: IdleLogs::new(limits.idle_checkpoint_pause, limits.open_logs_max),
             backlog: RecoveryBacklog::new(RecoveryBudget::new(1)),
@@ -250,12 +256,13 @@ impl Shard {
     /// while replies are sent.
     pub fn write(&mut self, now: Now, tasks: &mut Vec<(TopicPartition, Task)>) {
         self.run_timers(now, tasks);
+        self.release_lingering(now);
         let mut jobs = Vec::new();
         for at in 0..self.touched.len() {
             let id = self.touched[at];
             let Some(Slot::Open { partition, end }) = self.slots.get_mut(&id) else { continue };
             match end {
-                None => partition.write(now, &mut jobs),
+                None => partition.write(now, &mut self.lingers, &mut jobs),
                 Some(CloseReason::Close) => partition.collect_closing_jobs(now, &mut jobs),
                 Some(CloseReason::Remove(_)) => {}
             }
@@ -265,14 +272,28 @@ impl Shard {
             self.has_new_holes |= partition.take_new_holes();
             // A closing partition's role no longer handles its deadline, which would fire again and again.
             let due = end.is_none().then(|| partition.deadline()).flatten();
-            if partition.scheduled != due {
+            // Each write sets a deadline for lagging followers, and its commit clears that. So a distant deadline stays until it
+            // fires, which is harmless, unless an earlier one replaces it.
+            let is_kept = partition.scheduled.is_some_and(|scheduled| {
+                end.is_none()
+                    && scheduled >= now.time + KEPT_DEADLINE_DISTANCE_MIN
+                    && due.is_none_or(|due| scheduled <= due)
+            });
+            if partition.scheduled != due && !is_kept {
                 if let Some(earlier) = std::mem::replace(&mut partition.scheduled, due) {
                     self.deadlines.remove(&(earlier, id));
                 }
                 self.deadlines.extend(due.map(|due| (due, id)));
             }
-            self.journaled.set_deadline(id, partition.journal_deadline());
-            self.backlog.set_bytes(id, partition.bytes_since_checkpoint());
+            let journal_deadline = partition.journal_deadline();
+            if std::mem::replace(&mut partition.listed_journal_deadline, journal_deadline) != journal_deadline
+            {
+                self.journaled.set_deadline(id, journal_deadline);
+            }
+            let backlog_bytes = RecoveryBacklog::round_down(partition.bytes_since_checkpoint());
+            if std::mem::replace(&mut partition.listed_backlog_bytes, backlog_bytes) != backlog_bytes {
+                self.backlog.set_bytes(id, backlog_bytes);
+            }
             tasks.extend(jobs.drain(..).map(|job| (id, job)));
             match partition.shortage() {
                 Some(shortage) => self.shortages.insert(id, shortage),
@@ -289,7 +310,8 @@ impl Shard {
     /// Second half of ending a round: wakes the replica streams, sends replies, and releases closing partitions that are idle.
     pub fn send_replies(&mut self, tasks: &mut Vec<(TopicPartition, Task)>) {
         self.replication.flush_progress();
-        for id in std::mem::take(&mut self.touched) {
+        let touched = Vec::with_capacity(self.touched.len());
+        for id in std::mem::replace(&mut self.touched, touched) {
             let Some(Slot::Open { partition, end }) = self.slots.get_mut(&id) else { continue };
             partition.is_touched = false;
             partition.send_replies();
@@ -312,6 +334,7 @@ impl Shard {
             .into_iter()
             .flatten()
             .chain(self.backlog.deadline())
+            .chain(self.lingers.deadline())
             .min()
     }
 
@@ -335,6 +358,16 @@ impl Shard {
     /// Returns whether the shard has finished closing.
     pub fn is_closed(&self) -> bool {
         self.closing.as_ref().is_some_and(|closing| closing.done.is_none())
+    }
+
+    fn release_lingering(&mut self, now: Now) {
+        let high_watermark = |id| match self.slots.get(&id) {
+            Some(Slot::Open { partition, end: None }) => partition.leader_high_watermark(),
+            _ => None,
+        };
+        for id in self.lingers.release(now.time, high_watermark) {
+            self.mark_dirty(id);
+        }
     }
 
     fn span_of(&self, id: TopicPartition) -> tracing::Span {

@@ -3,17 +3,22 @@
 //! A mailbox is bounded by the number of slots: repeated updates of one slot are merged. Frames and progress wake the task only at the end
 //! of a shard's round, so that all partitions share their packets.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt;
+use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
+use bytes::Bytes;
 use quire_protocol::replicate::{Follow, FollowerMessage, LeaderMessage, Progress};
 use quire_protocol::sync::lock;
-use quire_protocol::{BrokerId, ErrorCode, LeaderEpoch, TopicPartition, limits};
+use quire_protocol::{BrokerId, ErrorCode, LeaderEpoch, Offset, TopicPartition, limits};
 use tokio::sync::Notify;
 
 use crate::disk::health::{DiskHealth, MeanTime};
+
+/// A stream that is further behind than this reads its frames from the logs (bytes).
+const RECENT_BYTES_MAX: usize = 256 * 1024;
 
 /// The leader's end of a replicate stream, as shards see it.
 pub struct Downlink {
@@ -36,13 +41,22 @@ pub struct SlotMessage {
     pub message: LeaderMessage,
 }
 
+/// A copy of the frames that a leader has appended in one round.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RecentFrames {
+    pub(crate) offsets: Range<Offset>,
+    pub(crate) bytes: Bytes,
+}
+
 /// The messages and requests that wait for the task that sends to one follower.
 #[derive(Debug, Default)]
 pub struct ForFollower {
     /// Responses to follow requests, and tombstone limits, in order.
     pub answers: Vec<SlotMessage>,
-    /// Slots whose log end, log start or high watermark changed.
-    pub moved: BTreeSet<u32>,
+    /// Slots whose log end, log start or high watermark changed, each with its last appended frames if they are at hand.
+    pub moved: BTreeMap<u32, Option<RecentFrames>>,
+    /// The bytes of frames that were added to `moved`.
+    recent_bytes: usize,
     /// Additional bytes that the follower allows to be sent, by the partition's number on the stream.
     pub credit: BTreeMap<u32, u64>,
     /// The stream's numbers for the partitions whose follow requests were cancelled.
@@ -93,8 +107,15 @@ impl Downlink {
     }
 
     /// Notes that a partition has changed. [`Downlink::flush`] must follow.
-    pub(crate) fn mark_moved(&self, slot: u32) {
-        self.lock().moved.insert(slot);
+    pub(crate) fn mark_moved(&self, slot: u32, recent: Option<RecentFrames>) {
+        let mut mailbox = self.lock();
+        mailbox.recent_bytes += recent.as_ref().map_or(0, |recent| recent.bytes.len());
+        let has_room = mailbox.recent_bytes <= RECENT_BYTES_MAX;
+        // Earlier frames stay, because the stream must send those first.
+        let kept = mailbox.moved.entry(slot).or_default();
+        if kept.is_none() && has_room {
+            *kept = recent;
+        }
     }
 
     /// Wakes the stream's task if partitions have changed.
@@ -256,7 +277,6 @@ impl fmt::Debug for Uplink {
 #[cfg(test)]
 mod tests {
     use futures_util::FutureExt;
-    use quire_protocol::Offset;
 
     use super::*;
 
@@ -284,7 +304,7 @@ mod tests {
             uplink.flush();
         };
         flush();
-        downlink.mark_moved(3);
+        downlink.mark_moved(3, None);
         uplink.queue_progress(Progress { slot: 3, credit: 0, log_end: Offset(1), durable_end: Offset(1) });
         assert_eq!(woken(), [false; 2]);
         flush();
@@ -294,11 +314,11 @@ mod tests {
     #[test]
     fn repeated_updates_of_one_slot_are_merged() {
         let downlink = Downlink::new(BrokerId(1));
-        downlink.mark_moved(3);
-        downlink.mark_moved(3);
+        downlink.mark_moved(3, None);
+        downlink.mark_moved(3, None);
         downlink.add_credit([(3, 100), (3, 50), (4, 0)].into_iter());
         let taken = downlink.take();
-        assert_eq!(taken.moved, BTreeSet::from([3]));
+        assert_eq!(taken.moved, BTreeMap::from([(3, None)]));
         assert_eq!(taken.credit, BTreeMap::from([(3, 150)]));
         assert!(downlink.take().is_empty());
     }

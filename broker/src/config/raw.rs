@@ -166,6 +166,8 @@ impl Default for Admin {
 }
 
 const SHARDS_MAX: usize = 256;
+/// Each further shard divides the rounds, whose partitions share their messages and syncs. The other cores serve connections and the disk.
+const THREADS_PER_SHARD: usize = 4;
 const CONNECTIONS_MAX: usize = 1_000_000;
 const MEMORY_LIMIT_BYTES_MIN: usize = 1 << 20;
 pub(super) const MEMORY_BYTES_MAX: usize = 1 << 40;
@@ -217,7 +219,7 @@ impl Config {
 }
 
 impl Broker {
-    /// `threads` is the default number of shards.
+    /// The default number of shards follows from `threads`.
     fn check(self, threads: usize) -> Result<BrokerConfig, ConfigError> {
         if self.data_dir.as_os_str().is_empty() {
             return Err(invalid_value("broker.data_dir", "", "a directory"));
@@ -234,7 +236,7 @@ impl Broker {
         Ok(BrokerConfig {
             data_dir: self.data_dir,
             shards: match check_range("broker.shards", self.shards, 0, SHARDS_MAX)? {
-                0 => threads.min(SHARDS_MAX),
+                0 => threads.div_ceil(THREADS_PER_SHARD).min(SHARDS_MAX),
                 shards => shards,
             },
             rack: self.rack,

@@ -3,7 +3,6 @@
 //! It sends the shard's mailbox to the leader, and passes the leader's messages to the shard, with every
 //! frame fully validated. It never waits for the shard, because credit bounds what the leader may send.
 
-use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -17,6 +16,7 @@ use quire_protocol::stream::StreamKind;
 use quire_protocol::sync::lock;
 use quire_protocol::{TopicPartition, limits};
 use quire_shard::{Event, FetchedFrames, Router, Uplink};
+use rustc_hash::FxHashMap;
 use tokio::io::{AsyncReadExt, BufReader};
 
 use crate::peers::Peers;
@@ -104,7 +104,7 @@ async fn run_stream(
 
 /// The partitions requested on this stream, by the number that identifies each on the stream.
 #[derive(Default)]
-struct RequestedSlots(Mutex<HashMap<u32, (TopicPartition, FrameSeed)>>);
+struct RequestedSlots(Mutex<FxHashMap<u32, (TopicPartition, FrameSeed)>>);
 
 impl RequestedSlots {
     fn track_request(&self, message: &FollowerMessage) {

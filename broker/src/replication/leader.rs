@@ -8,6 +8,7 @@
 //! of the log's memory maps, up to the log end, so a follower gets them while the leader's own sync is running. Partitions take turns, each
 //! within its credit. Frames that are not in the page cache are read on another thread. `feed` decides, and this module does the I/O.
 
+use std::pin::pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -21,7 +22,7 @@ use quire_shard::{Downlink, Partitions};
 use quire_storage::{ReadError, Slice};
 use tokio::io::{AsyncReadExt, BufReader};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep};
 
 const WRITE_BUFFER_BYTES: usize = 1024 * 1024;
 
@@ -96,8 +97,6 @@ struct StreamSender<'a> {
     cold: JoinSet<(u32, Result<Slice, ReadError>)>,
     /// The running lookup of a log's history hash, which followers compare with theirs; at most one.
     chain: JoinSet<(u32, Option<(Offset, Chain)>)>,
-    /// When the next lookup of a log's history hash is due.
-    chain_due: Instant,
     /// The data for the next write.
     chunks: Vec<Bytes>,
     /// The messages and small frames that follow `chunks`.
@@ -118,7 +117,6 @@ impl<'a> StreamSender<'a> {
             feed: Feed::new(Arc::clone(link)),
             cold: JoinSet::new(),
             chain: JoinSet::new(),
-            chain_due: Instant::now() + limits::CHAIN_SEND_INTERVAL,
             chunks: Vec::new(),
             copied: Vec::new(),
             bytes: 0,
@@ -126,6 +124,7 @@ impl<'a> StreamSender<'a> {
     }
 
     async fn run(mut self) -> StreamEnd {
+        let mut chain_due = pin!(sleep(limits::CHAIN_SEND_INTERVAL));
         loop {
             self.feed.take(|partition| self.partitions.find_replica(partition).ok());
             while self.bytes < WRITE_BUFFER_BYTES
@@ -158,7 +157,10 @@ impl<'a> StreamSender<'a> {
                         self.queue_message(&message, Vec::new());
                     }
                 }
-                () = sleep_until(self.chain_due), if self.feed.is_used() => self.look_up_chain(),
+                () = &mut chain_due, if self.feed.is_used() => {
+                    chain_due.as_mut().reset(Instant::now() + limits::CHAIN_SEND_INTERVAL);
+                    self.look_up_chain();
+                }
             }
         }
     }
@@ -177,7 +179,6 @@ impl<'a> StreamSender<'a> {
     }
 
     fn look_up_chain(&mut self) {
-        self.chain_due = Instant::now() + limits::CHAIN_SEND_INTERVAL;
         if self.chain.is_empty()
             && let Some(lookup) = self.feed.next_chain()
         {

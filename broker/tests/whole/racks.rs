@@ -13,7 +13,7 @@ use quire_protocol::rpc::control::{
 };
 use quire_protocol::stream::{Answer, Opened, Start};
 use quire_protocol::sync::lock;
-use quire_protocol::{ErrorCode, Offset, PartitionIndex, TopicId, TopicPartition, limits};
+use quire_protocol::{ErrorCode, Offset, PartitionIndex, TopicId, TopicPartition};
 use quire_storage::disk::{Disk, DiskFile, Mapping, OpenMode, OsDisk};
 use quire_test_support::{EmbeddedCluster, wait_until};
 
@@ -242,11 +242,9 @@ async fn follower_redirects_consumers_after_leaving_the_isr() -> Result<()> {
     let (mut consumer, _) = open_consume_stream(&follower, partition, Start::Beginning).await?;
     read_range(&mut consumer, partition, 0, 1).await?;
 
-    // Too large for an inline sync: the shard keeps running while its flusher threads block.
     let gate = GateGuard(&racks.disks[near]);
     gate.0.block_syncs(true);
-    let large = "x".repeat(2 * limits::LONE_SYNC_BYTES_MAX as usize);
-    producer.send.write_all(&batch(&[&large])?).await?;
+    producer.send.write_all(&batch(&["b"])?).await?;
     ensure!(producer.read_ack().await? == Offset(1), "committed without it");
     let sent_away = async {
         loop {

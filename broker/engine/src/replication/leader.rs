@@ -149,7 +149,7 @@ impl Leader {
     /// Returns the end of what is safe on every replica that may be in sync, and so on any successor. Unlike the high watermark, it also
     /// advances while the ISR is too small.
     pub fn replicated_end(&self) -> Offset {
-        let ends = self.maximal_in_sync().into_iter().map(|id| self.safe_end_of(id));
+        let ends = self.maximal_in_sync().map(|id| self.safe_end_of(id));
         committed_end(ends).unwrap_or_default().max(self.high_watermark)
     }
 
@@ -178,7 +178,7 @@ impl Leader {
     pub fn is_followed(&self) -> bool {
         let has_reported =
             |id| self.progress_of(id).is_some() && self.peers.get(&id).is_none_or(|peer| peer.has_reported);
-        self.has_enough_replicas() && self.maximal_in_sync().into_iter().all(has_reported)
+        self.has_enough_replicas() && self.maximal_in_sync().all(has_reported)
     }
 
     /// The progress of the leader, or of a follower in this leader epoch with its current broker epoch.
@@ -210,13 +210,12 @@ impl Leader {
     }
 
     /// Returns every replica that the controller has or may have in the ISR.
-    fn maximal_in_sync(&self) -> BTreeSet<BrokerId> {
-        let mut maximal = self.membership.in_sync.clone();
-        if !mutant::is_on(Mutant::MaximalIsr) {
-            maximal.extend(&self.unresolved);
-            maximal.extend(self.proposal.iter().flat_map(|proposal| &proposal.in_sync).map(|(id, _)| *id));
-        }
-        maximal
+    /// A broker may be listed more than once.
+    fn maximal_in_sync(&self) -> impl Iterator<Item = BrokerId> {
+        let proposed = self.proposal.iter().flat_map(|proposal| &proposal.in_sync).map(|(id, _)| *id);
+        let pending = self.unresolved.iter().copied().chain(proposed);
+        let counted = if mutant::is_on(Mutant::MaximalIsr) { 0 } else { usize::MAX };
+        self.membership.in_sync.iter().copied().chain(pending.take(counted))
     }
 
     fn advance_high_watermark(&mut self, actions: &mut Vec<LeaderAction>) {
@@ -224,8 +223,7 @@ impl Leader {
         if self.has_resigned || is_gated {
             return;
         }
-        let maximal = self.maximal_in_sync();
-        let Some(end) = committed_end(maximal.iter().map(|id| self.safe_end_of(*id))) else { return };
+        let Some(end) = committed_end(self.maximal_in_sync().map(|id| self.safe_end_of(id))) else { return };
         if end > self.high_watermark {
             self.high_watermark = end;
             actions.push(LeaderAction::AdvanceHighWatermark { to: end });
@@ -415,12 +413,28 @@ impl Leader {
             return;
         }
         self.propose_after = None;
+        // Every input gets here, so the usual case builds no set.
+        if self.unresolved.is_empty() && self.are_all_replicas_healthy(now) {
+            return;
+        }
+
         let wanted = self.wanted_in_sync(now);
         // After a proposal of unknown outcome, even an unchanged ISR is proposed: only a response releases the commits it holds back.
         if wanted == self.membership.in_sync && self.unresolved.is_empty() {
             return;
         }
         self.propose(&wanted, None, actions);
+    }
+
+    /// Whether every replica is in the ISR, and none lags or is slow.
+    fn are_all_replicas_healthy(&self, now: Time) -> bool {
+        let Membership { replicas, in_sync, .. } = &self.membership;
+        replicas.keys().eq(in_sync)
+            && replicas.iter().all(|(id, replica)| !replica.is_slow && !self.is_lagging(now, *id))
+    }
+
+    fn is_lagging(&self, now: Time, id: BrokerId) -> bool {
+        self.peers.get(&id).and_then(|peer| peer.lag_deadline(self.replica_lag)).is_some_and(|at| at <= now)
     }
 
     fn may_propose(&self, now: Time) -> bool {
@@ -450,17 +464,11 @@ impl Leader {
     }
 
     fn wanted_in_sync(&self, now: Time) -> BTreeSet<BrokerId> {
-        let is_lagging = |id: &BrokerId| {
-            self.peers
-                .get(id)
-                .and_then(|peer| peer.lag_deadline(self.replica_lag))
-                .is_some_and(|at| at <= now)
-        };
         // A lagging follower does not join. While the ISR is too small the high watermark stands still, so
         // even a dead follower may have reached it.
         let is_wanted = |id: &&BrokerId| {
             let is_in_sync = self.membership.in_sync.contains(*id);
-            **id == self.broker || !is_lagging(id) && (is_in_sync || self.may_join(**id))
+            **id == self.broker || !self.is_lagging(now, **id) && (is_in_sync || self.may_join(**id))
         };
         let mut wanted = self.membership.replicas.keys().filter(is_wanted).copied().collect_set();
         // Of two slow followers, the one that is in sync stays.

@@ -121,7 +121,7 @@ pub struct DiskHealth {
 }
 
 impl DiskHealth {
-    /// Tracks flushers, and shards, which sometimes sync inline. `patience` is how long one call may take.
+    /// Tracks flushers, and the appends of shards. `patience` is how long one call may take.
     pub(crate) fn new(
         shards: usize,
         flushers: usize,
@@ -222,6 +222,15 @@ impl DiskHealth {
         done
     }
 
+    /// Runs work on this thread. If the work hangs, the disk counts as slow.
+    pub(crate) fn watched_io<T>(&self, thread: usize, work: impl FnOnce() -> T) -> T {
+        let began = u64::try_from(self.origin.elapsed().as_nanos()).unwrap_or(u64::MAX);
+        self.waiting[thread].store(began.max(1), Ordering::Relaxed);
+        let done = work();
+        self.waiting[thread].store(0, Ordering::Relaxed);
+        done
+    }
+
     /// Runs blocking disk work on this thread, and logs a warning if it is slow.
     pub(crate) fn timed_io<T>(
         &self,
@@ -229,12 +238,9 @@ impl DiskHealth {
         partition: TopicPartition,
         work: impl FnOnce() -> T,
     ) -> T {
-        let began = self.origin.elapsed();
-        self.waiting[thread]
-            .store(u64::try_from(began.as_nanos()).unwrap_or(u64::MAX).max(1), Ordering::Relaxed);
-        let done = work();
-        self.waiting[thread].store(0, Ordering::Relaxed);
-        let took = self.origin.elapsed().saturating_sub(began);
+        let began = Instant::now();
+        let done = self.watched_io(thread, work);
+        let took = began.elapsed();
         if took > limits::SLOW_SYNC_TIME {
             let partition = self.metadata.image().partition_name(partition);
             tracing::warn!(partition, ?took, "a write or sync took long: the disk is slow or busy");

@@ -45,15 +45,16 @@ impl JournalWriter {
     }
 
     /// Submits jobs that use the journal. Their results are sent to `back`.
-    pub(crate) fn submit(&self, jobs: Vec<(TopicPartition, Job)>, back: &DirectSender) {
-        let Some(topic) = jobs.first().map(|(partition, _)| partition.topic) else { return };
-        let (partitions, jobs) = jobs.into_iter().unzip();
+    pub(crate) fn submit(&self, partitions: Vec<TopicPartition>, jobs: Vec<Job>, back: &DirectSender) {
+        assert_eq!(partitions.len(), jobs.len(), "each job has its partition");
+        let Some(topic) = partitions.first().map(|partition| partition.topic) else { return };
         self.0.send(topic, Round { partitions, jobs, back: back.clone() });
     }
 }
 
 fn commit(mut rounds: Vec<Round>, metrics: &ShardMetrics, health: &DiskHealth, health_index: usize) {
-    let jobs: Vec<Job> = rounds.iter_mut().flat_map(|round| round.jobs.drain(..)).collect();
+    let mut jobs = std::mem::take(&mut rounds[0].jobs);
+    rounds.iter_mut().for_each(|round| jobs.append(&mut round.jobs));
     let bytes = jobs.iter().map(Job::synced_bytes).sum();
     let began = Instant::now();
     let run = || metrics.count_syncs(|| Job::run_together(jobs));
@@ -65,6 +66,6 @@ fn commit(mut rounds: Vec<Round>, metrics: &ShardMetrics, health: &DiskHealth, h
     let mut results = results.into_iter();
     for Round { partitions, back, .. } in rounds {
         let done = partitions.into_iter().zip(&mut results);
-        back.send_all(done.map(|(partition, done)| Event::Done(partition, TaskDone::Job(done))));
+        back.send_batched(done.map(|(partition, done)| Event::Done(partition, TaskDone::Job(done))));
     }
 }

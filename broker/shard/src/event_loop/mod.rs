@@ -1,8 +1,8 @@
-//! The loop that drives a shard: [`event`] lists its inputs, [`router`] delivers them, and [`run`] collects them. [`pool`] starts and stops
-//! all loops.
+//! The loop that drives a shard: [`event`] lists its inputs, [`router`] delivers them, and [`run`] applies them on the thread that
+//! [`placement`] chooses. [`pool`] starts and stops all loops.
 
-pub(crate) mod doorbell;
 pub(crate) mod event;
+pub(crate) mod placement;
 pub(crate) mod pool;
 pub(crate) mod router;
-pub(crate) mod run;
+mod run;

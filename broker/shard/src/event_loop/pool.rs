@@ -4,6 +4,8 @@ use std::io;
 use std::num::NonZero;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::task::Waker;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
@@ -14,16 +16,15 @@ use quire_host::metadata_log::{Metadata, ProposalThrottle};
 use quire_protocol::{BrokerId, limits};
 use quire_storage::disk::Disk;
 use quire_storage::{Journal, SpaceFloor};
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{Notify, mpsc, oneshot, watch};
 
 use crate::ShardMetrics;
 use crate::assigner::Assigner;
 use crate::disk::flush::{FlusherQueue, Flushers};
 use crate::disk::health::DiskHealth;
-use crate::event_loop::doorbell::create_doorbell;
 use crate::event_loop::event::{Closed, Event, Outgoing};
-use crate::event_loop::router::{DirectSender, Router, ShardSender};
-use crate::event_loop::run::{self, Inbox, Outputs};
+use crate::event_loop::router::{DirectSender, Router, ShardSender, TaskWaker};
+use crate::event_loop::run::{self, EventLoop, Inbox, Outputs, SharedLoop};
 use crate::follower::credit::CreditPool;
 use crate::handle::lookup::Partitions;
 use crate::maintenance::idle::CHECKPOINTS_PER_CHECK;
@@ -201,10 +202,9 @@ fn start_shard(
 ) -> io::Result<ShardThread> {
     let (requests, requests_in) = mpsc::channel(limits::SHARD_QUEUE_EVENTS);
     let (direct, direct_in) = crossbeam_channel::unbounded();
-    let (doorbell, rings) = create_doorbell();
-    // Replication has a doorbell of its own, because polling for more only pays after clients' requests.
-    let (replication, replication_rings) = create_doorbell();
-    let inbox = Inbox { requests: requests_in, doorbell, direct: direct_in };
+    let task = Arc::new(Notify::new());
+    let waker = Waker::from(Arc::new(TaskWaker(Arc::clone(&task))));
+    let inbox = Inbox { requests: requests_in, waker, direct: direct_in };
     let store = Store { disk: options.disk.clone(), dir: options.dir.clone() };
     let now = options.clock.now();
     let metrics = options.metrics.clone();
@@ -229,16 +229,22 @@ fn start_shard(
     let clock = options.clock.clone();
     let flushers = flushers.clone();
     let events = direct.clone();
+    let woken = Arc::clone(&task);
+    let light_nanos = Arc::new(AtomicU64::new(0));
+    let counted_nanos = Arc::clone(&light_nanos);
+    let shared = Arc::new(SharedLoop::default());
+    let borrowed = Arc::downgrade(&shared);
     let thread = threads::spawn(format!("shard-{number}"), move || {
-        let back = DirectSender { events, shard: thread::current() };
-        let outputs =
-            Outputs { number, health: &health, back: &back, flushers: &flushers, outgoing: &outgoing };
-        run::run(shard, inbox, &outputs, &*clock);
+        let back = DirectSender { events, thread: thread::current(), task: Arc::clone(&woken) };
+        let outputs = Outputs { number, health, back, flushers, light_nanos: counted_nanos, outgoing };
+        run::run_on_thread(&shared, EventLoop::new(shard, inbox, outputs, clock));
+
+        // The task ends when it finds the loop gone.
+        drop(shared);
+        woken.notify_one();
     })?;
-    let direct = DirectSender { events: direct, shard: thread.thread().clone() };
-    for rings in [rings, replication_rings] {
-        let parked = thread.thread().clone();
-        threads::spawn_task("doorbell", rings.wake_on_ring(move || parked.unpark()));
-    }
-    Ok(ShardThread { sender: ShardSender { requests, direct, doorbell: replication.waker }, thread })
+
+    threads::spawn_task("shard", run::run_on_runtime(borrowed, Arc::clone(&task), thread.thread().clone()));
+    let direct = DirectSender { events: direct, thread: thread.thread().clone(), task };
+    Ok(ShardThread { sender: ShardSender { requests, direct, light_nanos }, thread })
 }

@@ -1,12 +1,14 @@
 //! Maps partitions to shards, and delivers events to them.
 
 use std::sync::Arc;
-use std::task::Waker;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::Wake;
 use std::thread::Thread;
+use std::time::Duration;
 
 use crossbeam_channel::Sender;
 use quire_protocol::TopicPartition;
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc};
 
 use crate::event_loop::event::Event;
 use crate::handle::request::Request;
@@ -18,29 +20,38 @@ pub(crate) struct ShardSender {
     pub(crate) requests: mpsc::Sender<Request>,
     /// The queue for control events. Sending to it never blocks.
     pub(crate) direct: DirectSender,
-    /// Wakes the shard after the calling thread has run its ready tasks.
-    pub(crate) doorbell: Waker,
+    pub(crate) light_nanos: Arc<AtomicU64>,
 }
 
 /// Sends events to a shard without blocking. The queue is bounded in effect: two file jobs per partition.
 #[derive(Debug, Clone)]
 pub(crate) struct DirectSender {
     pub(crate) events: Sender<Event>,
-    pub(crate) shard: Thread,
+    pub(crate) thread: Thread,
+    pub(crate) task: Arc<Notify>,
+}
+
+/// Wakes a shard's task on the network's runtime.
+pub(super) struct TaskWaker(pub(super) Arc<Notify>);
+
+impl Wake for TaskWaker {
+    fn wake(self: Arc<Self>) {
+        self.0.notify_one();
+    }
 }
 
 impl DirectSender {
-    /// Sends an event and wakes the shard. A stopped shard expects no events, so they are dropped.
+    /// Sends an event and wakes the shard's thread. A stopped shard expects no events, so they are dropped.
     pub(crate) fn send(&self, event: Event) {
         if self.events.send(event).is_ok() {
-            self.shard.unpark();
+            self.thread.unpark();
         }
     }
 
-    /// Like [`DirectSender::send`], and wakes the shard once.
-    pub(crate) fn send_all(&self, events: impl Iterator<Item = Event>) {
-        events.for_each(|event| drop(self.events.send(event)));
-        self.shard.unpark();
+    /// Like [`DirectSender::send`], for the events of small writes. Wakes the shard's task, which may run their round itself.
+    pub(crate) fn send_batched(&self, events: impl IntoIterator<Item = Event>) {
+        events.into_iter().for_each(|event| drop(self.events.send(event)));
+        self.task.notify_one();
     }
 }
 
@@ -64,12 +75,14 @@ impl Router {
         self.0[shard].direct.send(event);
     }
 
+    /// Returns the total time of a shard's rounds that ran on the network's threads, if there is such a shard.
+    pub fn time_on_network_threads(&self, shard: usize) -> Option<Duration> {
+        Some(Duration::from_nanos(self.0.get(shard)?.light_nanos.load(Ordering::Relaxed)))
+    }
+
     /// Like [`Router::send`], but wakes the shard once for all the events that this thread has ready.
     pub fn send_batched(&self, shard: usize, event: Event) {
-        let ShardSender { direct, doorbell, .. } = &self.0[shard];
-        if direct.events.send(event).is_ok() {
-            doorbell.wake_by_ref();
-        }
+        self.0[shard].direct.send_batched([event]);
     }
 
     /// Prepares one partition, or all, for a planned change of leader. Returns once the in-sync replicas have every acknowledged record.

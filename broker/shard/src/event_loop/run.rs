@@ -1,195 +1,268 @@
-//! The shard's thread: collects events, passes them to the [`Shard`], and sleeps when there are none.
+//! Runs a shard's rounds, on its own thread or on the network's.
+//!
+//! A change of threads costs more than a small write, and a replicated write passes the shard several times. So a task on the network's
+//! runtime runs the rounds that [`placement`](super::placement) allows there, and the shard's thread runs all others. Whichever of the two
+//! holds the lock owns the shard.
 
-use std::task::{Context, Poll};
-use std::thread;
+use std::future::pending;
+use std::pin::pin;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, Weak};
+use std::task::{Context, Poll, Waker};
+use std::thread::{self, Thread};
 use std::time::Duration;
 
 use crossbeam_channel::Receiver;
 use quire_engine::time::Time;
 use quire_host::clock::{Clock, Now};
+use quire_protocol::sync::lock;
 use quire_protocol::{TopicPartition, limits};
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc};
+use tokio::time::{Instant, sleep};
 
+use super::event::{Event, Outgoing};
+use super::placement::Placement;
+use super::router::DirectSender;
 use crate::Shard;
 use crate::disk::flush::FlusherQueue;
-use crate::disk::health::DiskHealth;
+use crate::disk::health::{DiskHealth, WriteBlocker};
 use crate::disk::task::Task;
-use crate::event_loop::doorbell::{Doorbell, RoundStats};
-use crate::event_loop::event::{Event, Outgoing};
-use crate::event_loop::router::DirectSender;
 use crate::handle::request::Request;
 
 /// Shorter rounds are not recorded, because a busy shard has 100,000 of them in a second.
 const RECORDED_ROUND_TIME_MIN: Duration = Duration::from_millis(1);
+/// A closing shard checks its queues this often, because the network's runtime may be blocked or gone.
+const CLOSING_CHECK_INTERVAL: Duration = Duration::from_millis(5);
 
 /// A shard's two queues. Handlers wait for room in `requests`; `direct` never blocks.
-pub(crate) struct Inbox {
-    pub(crate) requests: mpsc::Receiver<Request>,
-    /// Signals the shard's thread when a request arrives in the empty queue.
-    pub(crate) doorbell: Doorbell,
-    pub(crate) direct: Receiver<Event>,
+pub(super) struct Inbox {
+    pub(super) requests: mpsc::Receiver<Request>,
+    /// Wakes the shard's task when a request arrives in the empty queue.
+    pub(super) waker: Waker,
+    pub(super) direct: Receiver<Event>,
 }
 
-impl Inbox {
-    /// Moves a round's worth of requests and all direct events into `events`. Returns the request count.
-    fn collect_events(&mut self, events: &mut Vec<Event>) -> usize {
-        let mut context = Context::from_waker(&self.doorbell.waker);
-        let before = events.len();
-        while events.len() < limits::SHARD_ROUND_EVENTS {
-            match self.requests.poll_recv(&mut context) {
-                Poll::Ready(Some(request)) => events.push(request.into()),
-                // The next sender rings the doorbell. If all senders are gone, only direct events can come.
+pub(super) struct Outputs {
+    pub(super) number: usize,
+    pub(super) health: Arc<DiskHealth>,
+    /// Returns task results to this shard.
+    pub(super) back: DirectSender,
+    pub(super) flushers: FlusherQueue,
+    /// The total time of the rounds that ran on the network's threads.
+    pub(super) light_nanos: Arc<AtomicU64>,
+    /// Requests for other brokers and the controller. They are dropped if the receiving task has ended.
+    pub(super) outgoing: mpsc::UnboundedSender<(usize, Outgoing)>,
+}
+
+/// A shard with its queues.
+pub(super) struct EventLoop {
+    shard: Shard,
+    inbox: Inbox,
+    outputs: Outputs,
+    clock: Arc<dyn Clock>,
+    /// The events of the next round.
+    events: Vec<Event>,
+    tasks: Vec<(TopicPartition, Task)>,
+    write_blocker: Option<WriteBlocker>,
+    placement: Placement,
+    /// When the shard's thread wakes by itself.
+    thread_wakes_at: Time,
+}
+
+/// Holds the loop from the start of the shard's thread until the shard has closed.
+pub(super) type SharedLoop = Mutex<Option<EventLoop>>;
+
+/// Runs rounds on the shard's thread until the shard has closed all its partitions.
+pub(super) fn run_on_thread(shared: &SharedLoop, event_loop: EventLoop) {
+    *lock(shared) = Some(event_loop);
+    loop {
+        let mut guard = lock(shared);
+        let event_loop = guard.as_mut().expect("only this thread removes the loop");
+        let Some(pause) = event_loop.run_until_idle() else {
+            return guard.take().expect("it was just used").refuse_queued();
+        };
+        drop(guard);
+        thread::park_timeout(pause);
+    }
+}
+
+/// Runs a round whenever `woken` is notified, or passes the round to the shard's thread. Must run on the handlers' runtime.
+pub(super) async fn run_on_runtime(shared: Weak<SharedLoop>, woken: Arc<Notify>, thread: Thread) {
+    let mut timer = pin!(sleep(Duration::ZERO));
+    let mut has_timer = false;
+    loop {
+        let due = async { if has_timer { timer.as_mut().await } else { pending().await } };
+        tokio::select! {
+            biased;
+            () = woken.notified() => {}
+            () = due => {}
+        }
+        // The connections that are ready run first, so that their requests share the round.
+        tokio::task::yield_now().await;
+
+        let Some(shared) = shared.upgrade() else { return };
+        // A locked loop is in use by the thread, which must check the queues again before it sleeps.
+        let next = shared.try_lock().ok().and_then(|mut guard| Some(guard.as_mut()?.try_light_round()));
+        has_timer = matches!(next, Some(AfterRound::WakeIn(_)));
+        match next {
+            Some(AfterRound::Wait) => {}
+            Some(AfterRound::WakeIn(pause)) => timer.as_mut().reset(Instant::now() + pause),
+            Some(AfterRound::WakeThread) | None => thread.unpark(),
+        }
+    }
+}
+
+/// The next step of the shard's task.
+enum AfterRound {
+    Wait,
+    /// The shard has a deadline before its thread wakes.
+    WakeIn(Duration),
+    WakeThread,
+}
+
+impl EventLoop {
+    pub(super) fn new(shard: Shard, inbox: Inbox, outputs: Outputs, clock: Arc<dyn Clock>) -> EventLoop {
+        EventLoop {
+            shard,
+            inbox,
+            outputs,
+            clock,
+            events: Vec::new(),
+            tasks: Vec::new(),
+            write_blocker: None,
+            placement: Placement::default(),
+            thread_wakes_at: Time::ZERO,
+        }
+    }
+
+    /// Runs rounds while events wait or a deadline has passed. Returns how long the thread may sleep, or `None` if the shard has closed.
+    fn run_until_idle(&mut self) -> Option<Duration> {
+        // The thread's first round is unconditional, because a clock may have moved while the thread slept.
+        loop {
+            self.collect_events();
+            let ended = self.run_round(self.clock.now());
+            if self.shard.is_closed() {
+                return None;
+            }
+
+            self.collect_events();
+            self.thread_wakes_at = self.shard.deadline().expect("retention always has a deadline");
+            if self.shard.closing.is_some() {
+                self.thread_wakes_at = self.thread_wakes_at.min(ended + CLOSING_CHECK_INTERVAL);
+            }
+            if self.events.is_empty() && self.thread_wakes_at > ended {
+                return Some(self.thread_wakes_at.since(ended));
+            }
+        }
+    }
+
+    /// Runs one round, unless the round could delay the connections of this thread.
+    fn try_light_round(&mut self) -> AfterRound {
+        self.collect_events();
+        let now = self.clock.now();
+        let is_due = self.shard.deadline().is_some_and(|deadline| deadline <= now.time);
+        if is_due || self.shard.closing.is_some() {
+            return AfterRound::WakeThread;
+        }
+
+        if !self.events.is_empty() {
+            if !self.placement.is_light(now.time, &self.events) {
+                return AfterRound::WakeThread;
+            }
+            let ended = self.run_round(now);
+            self.placement.on_light_round(now.time, ended);
+            self.outputs.light_nanos.fetch_add(ended.since(now.time).as_nanos() as u64, Ordering::Relaxed);
+        }
+        match self.shard.deadline().filter(|deadline| *deadline < self.thread_wakes_at) {
+            Some(deadline) => AfterRound::WakeIn(deadline.since(now.time)),
+            None => AfterRound::Wait,
+        }
+    }
+
+    /// Adds a round's worth of requests, and all direct events, to `events`.
+    fn collect_events(&mut self) {
+        let mut context = Context::from_waker(&self.inbox.waker);
+        loop {
+            if self.events.len() >= limits::SHARD_ROUND_EVENTS {
+                // The queue has not registered the waker, and may hold more requests.
+                self.inbox.waker.wake_by_ref();
+                break;
+            }
+            match self.inbox.requests.poll_recv(&mut context) {
+                Poll::Ready(Some(request)) => self.events.push(request.into()),
+                // The next sender wakes the task. If all senders are gone, only direct events can come.
                 Poll::Pending | Poll::Ready(None) => break,
             }
         }
-        let requests = events.len() - before;
-        events.extend(self.direct.try_iter());
-        requests
+        self.events.extend(self.inbox.direct.try_iter());
     }
 
-    fn is_empty(&self) -> bool {
-        self.requests.is_empty() && self.direct.is_empty()
-    }
-}
+    /// Applies the collected events, and then writes, sends and replies once. Returns the time at which the round ended.
+    fn run_round(&mut self, now: Now) -> Time {
+        self.placement.on_events(now.time, &self.events);
+        for event in self.events.drain(..) {
+            self.shard.apply(now, event, &mut self.tasks);
+        }
+        self.outputs.health.watched_io(self.outputs.number, || self.shard.write(now, &mut self.tasks));
+        self.report_to_broker();
 
-pub(crate) struct Outputs<'a> {
-    pub(crate) number: usize,
-    pub(crate) health: &'a DiskHealth,
-    /// Returns task results to this shard.
-    pub(crate) back: &'a DirectSender,
-    pub(crate) flushers: &'a FlusherQueue,
-    /// Requests for other brokers and the controller.
-    pub(crate) outgoing: &'a mpsc::UnboundedSender<(usize, Outgoing)>,
-}
+        // The disk works while the replies are sent.
+        self.submit_tasks();
+        self.shard.send_replies(&mut self.tasks);
+        self.submit_tasks();
+        if let Some(step) = self.shard.take_scrub(now) {
+            self.outputs.flushers.scrub(step, &self.outputs.back);
+        }
 
-impl Outputs<'_> {
-    /// Forwards the shard's outgoing requests. They are dropped if the receiving task has ended.
-    fn send(&self, shard: &mut Shard) {
-        for outgoing in shard.take_outgoing() {
-            let _ = self.outgoing.send((self.number, outgoing));
-        }
-    }
-}
-
-/// Runs a shard on this thread until it has closed all its partitions.
-pub(crate) fn run(mut shard: Shard, mut inbox: Inbox, outputs: &Outputs<'_>, clock: &dyn Clock) {
-    let mut events = Vec::new();
-    let mut tasks = Vec::new();
-    let mut inline = InlineSyncs::default();
-    let mut write_blocker = None;
-    let submit = |shard: &Shard, tasks: &mut Vec<(TopicPartition, Task)>, inline: &mut InlineSyncs| {
-        inline.under_way += tasks.len();
-        let writer = outputs.flushers.journal.as_ref();
-        let mut journaled = Vec::new();
-        for (partition, task) in tasks.drain(..) {
-            match task {
-                Task::Job(job) if job.uses_journal() && writer.is_some() => journaled.push((partition, job)),
-                task => shard
-                    .span_of(partition)
-                    .in_scope(|| outputs.flushers.submit(partition, task, outputs.back)),
-            }
-        }
-        if let Some(writer) = writer {
-            writer.submit(journaled, outputs.back);
-        }
-    };
-    while !shard.is_closed() {
-        let mut requests = inbox.collect_events(&mut events);
-        let mut now = clock.now();
-        if events.is_empty() {
-            match shard.deadline() {
-                Some(deadline) if deadline <= now.time => {}
-                Some(deadline) => thread::park_timeout(deadline.since(now.time)),
-                None => thread::park(),
-            }
-            requests = inbox.collect_events(&mut events);
-            now = clock.now();
-        }
-        for event in events.drain(..) {
-            inline.under_way -= usize::from(matches!(event, Event::Done(..)));
-            shard.apply(now, event, &mut tasks);
-        }
-        shard.write(now, &mut tasks);
-        outputs.send(&mut shard);
-        if shard.write_blocker() != write_blocker {
-            write_blocker = shard.write_blocker();
-            outputs.health.set_shard_blocker(outputs.number, write_blocker);
-        }
-        if shard.take_new_holes() {
-            outputs.health.on_holes_found();
-        }
-        let here = if inbox.is_empty() { inline.take(now.time, &mut tasks) } else { None };
-        submit(&shard, &mut tasks, &mut inline);
-        shard.send_replies(&mut tasks);
-        submit(&shard, &mut tasks, &mut inline);
-        inbox.doorbell.round_ended(RoundStats { requests, tasks: inline.under_way });
-        if let Some(step) = shard.take_scrub(now) {
-            outputs.flushers.scrub(step, outputs.back);
-        }
-        if let Some((partition, sync)) = here {
-            let done = outputs.health.perform(outputs.number, partition, sync, shard.metrics());
-            events.push(Event::Done(partition, done));
-            inline.record_duration(now.time, clock.now().time);
-        }
-        let held = clock.now().time.since(now.time);
+        let ended = self.clock.now().time;
+        let held = ended.since(now.time);
         if held >= RECORDED_ROUND_TIME_MIN {
-            shard.metrics().held_seconds.record(held);
+            self.shard.metrics().held_seconds.record(held);
+        }
+        ended
+    }
+
+    fn report_to_broker(&mut self) {
+        let Outputs { number, health, outgoing, .. } = &self.outputs;
+        for request in self.shard.take_outgoing() {
+            let _ = outgoing.send((*number, request));
+        }
+        if self.shard.write_blocker() != self.write_blocker {
+            self.write_blocker = self.shard.write_blocker();
+            health.set_shard_blocker(*number, self.write_blocker);
+        }
+        if self.shard.take_new_holes() {
+            health.on_holes_found();
         }
     }
-    refuse_queued(shard, inbox, clock.now());
-}
 
-/// Decides which syncs run on the shard's thread: a small one, while no other task runs and no event waits.
-///
-/// That saves two thread switches, worth a sixth of the throughput of many producers with one record in
-/// flight each. A request that arrives meanwhile has to wait for its own sync anyway. After a slow sync,
-/// flushers take over: briefly after one outlier, and for long if the next is slow too, so that a slow disk
-/// hardly delays other partitions.
-#[derive(Debug, Default)]
-pub(crate) struct InlineSyncs {
-    /// Tasks whose result is outstanding.
-    pub(crate) under_way: usize,
-    /// No sync runs on the shard's own thread before this time.
-    not_before: Time,
-    /// Whether the last sync on the shard's own thread was slow.
-    was_slow: bool,
-}
-
-impl InlineSyncs {
-    /// Removes the sync to run inline from `tasks`, if any. The caller must call [`InlineSyncs::record_duration`] later.
-    pub(crate) fn take(
-        &mut self,
-        now: Time,
-        tasks: &mut Vec<(TopicPartition, Task)>,
-    ) -> Option<(TopicPartition, Task)> {
-        let is_small = |bytes| (1..=limits::LONE_SYNC_BYTES_MAX).contains(&bytes);
-        match &tasks[..] {
-            [(_, Task::Job(job))]
-                if self.under_way == 0 && now >= self.not_before && is_small(job.synced_bytes()) =>
-            {
-                self.under_way += 1;
-                tasks.pop()
+    fn submit_tasks(&mut self) {
+        if self.tasks.is_empty() {
+            return;
+        }
+        let Outputs { back, flushers, .. } = &self.outputs;
+        let mut partitions = Vec::with_capacity(self.tasks.len());
+        let mut journaled = Vec::with_capacity(self.tasks.len());
+        for (partition, task) in self.tasks.drain(..) {
+            match task {
+                Task::Job(job) if job.uses_journal() && flushers.journal.is_some() => {
+                    partitions.push(partition);
+                    journaled.push(job);
+                }
+                task => self.shard.span_of(partition).in_scope(|| flushers.submit(partition, task, back)),
             }
-            _ => None,
+        }
+        if let Some(writer) = &flushers.journal {
+            writer.submit(partitions, journaled, back);
         }
     }
 
-    pub(crate) fn record_duration(&mut self, began: Time, ended: Time) {
-        let took = ended.since(began);
-        let is_slow = took > limits::LONE_SYNC_TIME_MAX;
-        let pause = match (std::mem::replace(&mut self.was_slow, is_slow), is_slow) {
-            (_, false) => return,
-            (false, true) => (took * limits::LONE_SYNC_PAUSE_FACTOR).min(limits::LONE_SYNC_PAUSE_MAX),
-            (true, true) => limits::LONE_SYNC_PAUSE_MAX,
-        };
-        self.not_before = ended + pause;
-    }
-}
-
-/// Rejects the requests that are still queued after the shard has closed.
-fn refuse_queued(mut shard: Shard, mut inbox: Inbox, now: Now) {
-    inbox.requests.close();
-    while let Ok(request) = inbox.requests.try_recv() {
-        shard.apply(now, request.into(), &mut Vec::new());
+    /// Rejects the requests that are still queued after the shard has closed.
+    fn refuse_queued(mut self) {
+        let now = self.clock.now();
+        self.inbox.requests.close();
+        while let Ok(request) = self.inbox.requests.try_recv() {
+            self.shard.apply(now, request.into(), &mut Vec::new());
+        }
     }
 }

@@ -211,6 +211,31 @@ impl FollowerRole {
         self.window = None;
     }
 
+    /// Applies a message that only commits records of an in-sync replica. Returns `false` if the message needs the usual handling.
+    ///
+    /// In a topic with many partitions, such a message follows nearly every batch, and causes no write, job or report.
+    pub(crate) fn try_apply_commit(
+        &mut self,
+        core: &mut PartitionCore,
+        now: Now,
+        message: &LeaderMessage,
+    ) -> bool {
+        let LeaderMessage::Watermarks { slot, high_watermark, log_start } = *message else { return false };
+        let is_steady = self.slot == Some(slot)
+            && self.is_in_sync
+            && self.follower.is_fetching()
+            && !self.follower.awaits_log_start();
+        let has_backlog = !self.queued.is_empty() || self.watermarks.is_some();
+        if !is_steady || has_backlog || log_start != core.log.start_offset() || core.has_work_behind_commits()
+        {
+            return false;
+        }
+
+        self.leader_high_watermark = high_watermark;
+        self.handle_input(core, now, FollowerInput::Watermarks { high_watermark, log_start });
+        self.report.is_none() && core.outbound.is_empty()
+    }
+
     /// Handles a message from the leader, unless it is for an earlier request.
     pub(crate) fn on_leader_message(
         &mut self,

@@ -6,7 +6,7 @@ pub(crate) mod request;
 
 use std::fmt;
 use std::io;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering, fence};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -530,7 +530,10 @@ impl SharedPartition {
 
     /// Subscribes to changes of the high watermark, the log start offset, the role and the state.
     pub(crate) fn changes(&self) -> watch::Receiver<Watermarks> {
-        self.watermarks.subscribe()
+        let changes = self.watermarks.subscribe();
+        // With the fence in `publish_watermarks`: either that finds this receiver, or the caller reads the log's new offsets.
+        fence(Ordering::SeqCst);
+        changes
     }
 
     /// Publishes the log's reader, which makes the partition available to lookups.
@@ -611,9 +614,12 @@ impl SharedPartition {
 
     /// Publishes the readable range, and wakes readers.
     pub(crate) fn publish_watermarks(&self, log_start: Offset, high_watermark: Offset) {
-        self.watermarks.send_modify(|watermarks| {
+        // A notification takes eight locks even without receivers, and most followers have none.
+        self.watermarks.send_if_modified(|watermarks| {
             watermarks.log_start = log_start;
             watermarks.high_watermark = high_watermark;
+            fence(Ordering::SeqCst);
+            self.watermarks.receiver_count() > 0
         });
     }
 }

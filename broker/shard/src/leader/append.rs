@@ -1,6 +1,5 @@
 //! Writes a leader's queued batches to its log, in groups, and queues their replies.
 
-use quire_engine::Time;
 use quire_engine::condition::ConditionCheck;
 use quire_engine::producer::{AppendedBatch, ProducerBatch, ProducerOwner};
 use quire_engine::replication::LeaderInput;
@@ -12,6 +11,7 @@ use quire_protocol::stream::{Ack, Acks};
 use quire_protocol::topic_config::MessageTimestampType;
 use quire_storage::{AppendContext, AppendError, AppendErrorKind, NewBatch};
 
+use super::linger::{CommitGroup, Lingers};
 use super::{LeaderRole, QueuedBatch, has_stream_failed};
 use crate::disk::task::Task;
 use crate::error::RequestError;
@@ -21,15 +21,22 @@ use crate::leader::waiters::PendingReply;
 use crate::partition::state::PartitionCore;
 
 impl LeaderRole {
-    pub(super) fn linger_end(&self, core: &PartitionCore) -> Option<Time> {
-        let written_at = self.linger.awaited_write(self.queued.iter().map(|it| it.batch.bytes.len()))?;
-        let can_wait =
-            self.queued.iter().all(|it| it.pending.acks == Acks::All) && !self.conditional.has_batches();
-        can_wait.then(|| written_at + core.limits.linger_max)
+    /// Returns whether the queued batches wait for a commit of their group.
+    pub(super) fn lingers(
+        &self,
+        core: &PartitionCore,
+        now: Now,
+        lingers: &mut Lingers,
+        group: CommitGroup,
+    ) -> bool {
+        let can_wait = self.queued.iter().all(|queued| queued.pending.acks == Acks::All)
+            && !self.conditional.has_batches();
+        let sizes = self.queued.iter().map(|queued| queued.batch.bytes.len());
+        can_wait && lingers.hold(now.time, group, core.shared.id, core.limits.linger_max, sizes)
     }
 
     pub(super) fn can_append(&self) -> bool {
-        !self.awaits_space && self.held_until.is_none()
+        !self.awaits_space && self.held_until.is_none() && !self.is_lingering
     }
 
     pub(super) fn append_queued(&mut self, core: &mut PartitionCore, now: Now) {
@@ -245,9 +252,6 @@ impl LeaderRole {
             self.waiters.queue_ack(pending, frame.next_offset(), ack);
             core.metrics.appended_records.increment(frame.next_offset().0 - frame.base_offset.0);
             core.metrics.appended_bytes.increment(frame.frame_len() as u64);
-        }
-        if self.leader.in_sync().len() > 1 {
-            self.linger.on_appended(now.time, core.log.end_offset());
         }
         self.handle_input(core, now, LeaderInput::Appended { end: core.log.end_offset() });
         core.on_appended(now);

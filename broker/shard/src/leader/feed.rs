@@ -3,7 +3,7 @@
 //! [`Feed`] empties the stream's mailbox and returns the next message to send or read to run. [`Requests`]
 //! turns the follower's messages into events for the shards.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -12,7 +12,9 @@ use quire_protocol::frame::Chain;
 use quire_protocol::replicate::{self, Follow, FollowerMessage, LeaderMessage};
 use quire_protocol::{ErrorCode, LeaderEpoch, Offset, TopicPartition, limits};
 use quire_storage::{LogReader, ReadError, Residency, Slice};
+use rustc_hash::FxHashMap;
 
+use crate::link::RecentFrames;
 use crate::{Downlink, Event, ForFollower, PartitionHandle, SlotMessage, SlotProgress};
 
 /// Operators select these log lines by this name.
@@ -24,8 +26,8 @@ const COLD_READS_MAX: usize = 4;
 /// The partitions of a replication stream, and the numbers (slots) that identify them on it.
 #[derive(Debug, Default)]
 struct PartitionSlots {
-    partitions: HashMap<u32, TopicPartition>,
-    slots: HashMap<TopicPartition, u32>,
+    partitions: FxHashMap<u32, TopicPartition>,
+    slots: FxHashMap<TopicPartition, u32>,
 }
 
 impl PartitionSlots {
@@ -210,10 +212,12 @@ struct Cursor {
 #[derive(Debug)]
 pub struct Feed {
     link: Arc<Downlink>,
-    cursors: HashMap<u32, Cursor>,
+    cursors: FxHashMap<u32, Cursor>,
     slots: PartitionSlots,
     /// Flow-control bytes granted for follow requests that are not accepted yet, by request number.
-    early_credit: HashMap<u32, u64>,
+    early_credit: FxHashMap<u32, u64>,
+    /// The frames that came with the mailbox's last contents.
+    recent: BTreeMap<u32, Option<RecentFrames>>,
     /// Responses, which are sent before anything else.
     answers: VecDeque<LeaderMessage>,
     /// The stream's numbers for the partitions that are served next, round-robin.
@@ -230,9 +234,10 @@ impl Feed {
     pub fn new(link: Arc<Downlink>) -> Feed {
         Feed {
             link,
-            cursors: HashMap::new(),
+            cursors: FxHashMap::default(),
             slots: PartitionSlots::default(),
-            early_credit: HashMap::new(),
+            early_credit: FxHashMap::default(),
+            recent: BTreeMap::new(),
             answers: VecDeque::new(),
             queue: VecDeque::new(),
             cold_reads: 0,
@@ -243,7 +248,7 @@ impl Feed {
 
     /// Takes the pending messages for this stream; `find` looks up open partitions.
     pub fn take(&mut self, find: impl Fn(TopicPartition) -> Option<PartitionHandle>) {
-        let ForFollower { answers, moved, credit, forgotten } = self.link.take();
+        let ForFollower { answers, moved, credit, forgotten, .. } = self.link.take();
         for slot in forgotten {
             self.remove_slot(slot);
         }
@@ -251,8 +256,11 @@ impl Feed {
             match self.cursors.get_mut(&slot) {
                 Some(cursor) => {
                     let bytes = i64::try_from(bytes).unwrap_or(i64::MAX);
+                    let was_blocked = cursor.credit <= 0;
                     cursor.credit = cursor.credit.saturating_add(bytes);
-                    self.enqueue(slot);
+                    if was_blocked {
+                        self.enqueue(slot);
+                    }
                 }
                 None => *self.early_credit.entry(slot).or_default() += bytes,
             }
@@ -260,9 +268,10 @@ impl Feed {
         for answer in answers {
             self.on_message(answer, &find);
         }
-        for slot in moved {
-            self.enqueue(slot);
+        for slot in moved.keys() {
+            self.enqueue(*slot);
         }
+        self.recent = moved;
     }
 
     /// Returns the next action, or `None` until the mailbox has something or a read completes.
@@ -396,6 +405,13 @@ impl Feed {
         if cursor.next >= end || bytes_max == 0 {
             return self.send_watermarks(slot);
         }
+        if let Some(RecentFrames { offsets, bytes }) = self.recent.get_mut(&slot).and_then(Option::take)
+            && offsets.start == cursor.next
+            && bytes.len() <= bytes_max
+        {
+            let slice = Slice { bytes: bytes.len(), frames: vec![bytes], next_offset: offsets.end };
+            return self.take_read(slot, Ok(slice));
+        }
         match reader.read(cursor.next, bytes_max, end, Residency::Resident) {
             Err(ReadError::NotResident) => self.read_cold(slot, bytes_max, end),
             read => self.take_read(slot, read),
@@ -428,7 +444,10 @@ impl Feed {
                 let (high_watermark, log_start) = cursor.last_sent;
                 let length = slice.bytes as u32;
                 let message = LeaderMessage::Frames { slot, length, high_watermark, log_start };
-                self.enqueue(slot);
+                // A later append marks the slot again.
+                if cursor.next < cursor.handle.reader().end_offset() {
+                    self.enqueue(slot);
+                }
                 Some(Next::Send { message, frames: slice.frames })
             }
             // Retention or a truncation removed the offset. The follower will ask again.

@@ -1,12 +1,19 @@
 //! Decides when small batches wait for the commit that is under way, so that they share the next one.
 //!
-//! A replicated write costs each replica a message, a write and a sync, whatever its size. Waiting costs a batch up to one round trip.
+//! A round of replicated writes costs each replica a message and a sync, whatever its size. Waiting costs a batch up to one round trip.
 //! So batches wait only while commits take more than twice their shortest time, which means that queues delay them and not the distance.
+//!
+//! Partitions with the same in-sync replicas share their messages and syncs, so they wait for the same commit. No partition waits for a
+//! broker that is not one of its replicas.
 
+use std::hash::BuildHasher;
 use std::time::Duration;
 
 use quire_engine::Time;
-use quire_protocol::{Offset, limits};
+use quire_engine::replication::Leader;
+use quire_protocol::topic_config::Sync;
+use quire_protocol::{Offset, TopicPartition, limits};
+use rustc_hash::{FxBuildHasher, FxHashMap};
 
 /// The default for [`crate::Limits::linger_max`].
 pub(crate) const LINGER_MAX: Duration = Duration::from_millis(10);
@@ -14,55 +21,174 @@ pub(crate) const LINGER_MAX: Duration = Duration::from_millis(10);
 const BYTES_MAX: usize = 8 * 1024;
 /// A native producer can still send while so many of its batches wait.
 const BATCHES_MAX: usize = limits::PRODUCE_WINDOW_BATCHES as usize / 2;
+/// A write that is not committed after this time is no longer timed, because its partition may have lost its leader.
+const TIMING_MAX: Duration = Duration::from_secs(1);
 
-/// Times the commits of a partition's leader, one at a time.
-#[derive(Debug, Default)]
-pub(crate) struct Linger {
-    /// The log end after the timed write, and when it was written.
-    timed: Option<(Offset, Time)>,
-    shortest: Option<Duration>,
-    is_congested: bool,
+/// Identifies the partitions that commit together. Two groups with the same hash would only share their waits.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) struct CommitGroup(u64);
+
+impl CommitGroup {
+    /// Returns `None` if the leader is the only in-sync replica.
+    pub(crate) fn of(leader: &Leader) -> Option<CommitGroup> {
+        let is_synced = leader.sync() == Sync::Always;
+        (leader.in_sync().len() > 1)
+            .then(|| CommitGroup(FxBuildHasher.hash_one((leader.in_sync(), is_synced))))
+    }
 }
 
-impl Linger {
-    pub(crate) fn on_appended(&mut self, now: Time, end: Offset) {
-        self.timed.get_or_insert((end, now));
-    }
+/// Times the commits of a shard's leaders, one at a time in each group.
+#[derive(Debug, Default)]
+pub(crate) struct Lingers {
+    groups: FxHashMap<CommitGroup, Linger>,
+}
 
-    pub(crate) fn on_high_watermark(&mut self, now: Time, high_watermark: Offset) {
-        if let Some((_, written_at)) = self.timed.take_if(|(end, _)| *end <= high_watermark) {
-            let took = now.since(written_at);
-            let shortest = self.shortest.unwrap_or(took).min(took);
-            (self.shortest, self.is_congested) = (Some(shortest), took > 2 * shortest);
+#[derive(Debug, Default)]
+struct Linger {
+    timed: Option<TimedWrite>,
+    shortest: Option<Duration>,
+    is_congested: bool,
+    /// The partitions that wait for the timed write, and when they stop waiting.
+    waiting: Option<(Vec<TopicPartition>, Time)>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct TimedWrite {
+    partition: TopicPartition,
+    /// The log end after the write.
+    end: Offset,
+    at: Time,
+    /// Whether the round of the write has ended. The writes of one round do not wait for each other.
+    is_sent: bool,
+}
+
+impl Lingers {
+    pub(crate) fn on_appended(
+        &mut self,
+        now: Time,
+        group: CommitGroup,
+        partition: TopicPartition,
+        end: Offset,
+    ) {
+        let linger = self.groups.entry(group).or_default();
+        if linger.timed.is_none_or(|timed| now.since(timed.at) > TIMING_MAX) {
+            linger.timed = Some(TimedWrite { partition, end, at: now, is_sent: false });
         }
     }
 
-    /// Starts measuring again, because other replicas or settings change the time of a commit.
-    pub(crate) fn forget_times(&mut self) {
-        self.shortest = None;
+    /// Returns the partitions whose awaited commit has come, or whose time is up. Call it in each round, before the appends.
+    /// `high_watermark` returns `None` for a partition that is not led here.
+    pub(crate) fn release(
+        &mut self,
+        now: Time,
+        high_watermark: impl Fn(TopicPartition) -> Option<Offset>,
+    ) -> Vec<TopicPartition> {
+        let mut released = Vec::new();
+        for linger in self.groups.values_mut() {
+            let Some(timed) = &mut linger.timed else { continue };
+            timed.is_sent = true;
+            let timed = *timed;
+            match high_watermark(timed.partition) {
+                Some(committed) if committed >= timed.end => linger.on_committed(now.since(timed.at)),
+                Some(_) => {}
+                None => linger.timed = None,
+            }
+            let has_ended = linger.timed.is_none();
+            if let Some((partitions, _)) = linger.waiting.take_if(|(_, until)| has_ended || *until <= now) {
+                released.extend(partitions);
+            }
+        }
+        released
     }
 
-    /// Returns the time of the write whose commit batches of these sizes should wait for, if any.
-    pub(crate) fn awaited_write(&self, sizes: impl ExactSizeIterator<Item = usize>) -> Option<Time> {
-        let (_, written_at) = self.timed.filter(|_| self.is_congested)?;
-        ((1..BATCHES_MAX).contains(&sizes.len()) && sizes.sum::<usize>() < BYTES_MAX).then_some(written_at)
+    /// Returns whether a partition's batches of these sizes must wait. If so, [`Lingers::release`] will return the partition.
+    pub(crate) fn hold(
+        &mut self,
+        now: Time,
+        group: CommitGroup,
+        partition: TopicPartition,
+        wait_max: Duration,
+        sizes: impl ExactSizeIterator<Item = usize>,
+    ) -> bool {
+        let Some(linger) = self.groups.get_mut(&group).filter(|linger| linger.is_congested) else {
+            return false;
+        };
+        let Some(timed) = linger.timed.filter(|timed| timed.is_sent && now < timed.at + wait_max) else {
+            return false;
+        };
+        if !(1..BATCHES_MAX).contains(&sizes.len()) || sizes.sum::<usize>() >= BYTES_MAX {
+            return false;
+        }
+        linger.waiting.get_or_insert_with(|| (Vec::new(), timed.at + wait_max)).0.push(partition);
+        true
+    }
+
+    pub(crate) fn deadline(&self) -> Option<Time> {
+        self.groups.values().filter_map(|linger| Some(linger.waiting.as_ref()?.1)).min()
+    }
+}
+
+impl Linger {
+    fn on_committed(&mut self, took: Duration) {
+        let shortest = self.shortest.unwrap_or(took).min(took);
+        self.timed = None;
+        self.shortest = Some(shortest);
+        self.is_congested = took > 2 * shortest;
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use quire_protocol::{PartitionIndex, TopicId};
+
     use super::*;
+
+    const NEAR: CommitGroup = CommitGroup(1);
+    const FAR: CommitGroup = CommitGroup(2);
+
+    fn partition(index: u32) -> TopicPartition {
+        TopicPartition { topic: TopicId([1; 16]), partition: PartitionIndex(index) }
+    }
+
+    fn at(millis: u64) -> Time {
+        Time::ZERO + Duration::from_millis(millis)
+    }
+
+    /// Returns a shard whose commits took these times, with one more under way in partition 0.
+    fn after_commits(commits: &[(CommitGroup, u64)], under_way: CommitGroup) -> Lingers {
+        let mut lingers = Lingers::default();
+        for (group, millis) in commits {
+            lingers.on_appended(at(0), *group, partition(0), Offset(1));
+            lingers.release(at(*millis), |_| Some(Offset(1)));
+        }
+        lingers.on_appended(at(100), under_way, partition(0), Offset(2));
+        assert_eq!(lingers.release(at(100), |_| Some(Offset(1))), []);
+        lingers
+    }
+
+    fn holds(lingers: &mut Lingers, group: CommitGroup, index: u32) -> bool {
+        lingers.hold(at(101), group, partition(index), LINGER_MAX, [100].into_iter())
+    }
+
+    #[test]
+    fn partitions_wait_for_a_commit_only_if_they_have_its_replicas() {
+        let mut lingers = after_commits(&[(NEAR, 1), (NEAR, 3)], NEAR);
+        assert!(holds(&mut lingers, NEAR, 1) && holds(&mut lingers, NEAR, 2) && !holds(&mut lingers, FAR, 3));
+        assert_eq!(lingers.release(at(102), |_| Some(Offset(1))), []);
+        assert_eq!(lingers.release(at(103), |_| Some(Offset(2))), [partition(1), partition(2)]);
+        assert_eq!(lingers.deadline(), None);
+    }
+
+    #[test]
+    fn the_wait_ends_if_the_timed_partition_loses_its_leader() {
+        let mut lingers = after_commits(&[(NEAR, 1), (NEAR, 3)], NEAR);
+        assert!(holds(&mut lingers, NEAR, 1));
+        assert_eq!(lingers.release(at(102), |_| None), [partition(1)]);
+    }
 
     #[test]
     fn a_distant_replica_that_joins_is_not_congestion() {
-        let waits_after = |linger: &mut Linger, millis| {
-            linger.on_appended(Time::ZERO, Offset(1));
-            linger.on_high_watermark(Time::ZERO + Duration::from_millis(millis), Offset(1));
-            linger.is_congested
-        };
-        let mut linger = Linger::default();
-        assert_eq!([1, 20].map(|millis| waits_after(&mut linger, millis)), [false, true]);
-        linger.forget_times();
-        assert_eq!([20, 50].map(|millis| waits_after(&mut linger, millis)), [false, true]);
+        assert!(!holds(&mut after_commits(&[(NEAR, 1), (FAR, 20)], FAR), FAR, 1));
+        assert!(holds(&mut after_commits(&[(NEAR, 1), (FAR, 20), (FAR, 50)], FAR), FAR, 1));
     }
 }

@@ -25,6 +25,7 @@ pub(crate) mod waiters;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
+use bytes::Bytes;
 use quire_engine::Time;
 use quire_engine::controller::image::mirrors::MirrorState;
 use quire_engine::machine::EventMachine;
@@ -55,9 +56,9 @@ use crate::leader::conditional::{ConditionalBatch, ConditionalQueue};
 use crate::leader::copying::CopyQueue;
 use crate::leader::handover::{Handover, HandoverGuard};
 use crate::leader::key_lookup::KeyLookupDone;
-use crate::leader::linger::Linger;
+use crate::leader::linger::{CommitGroup, Lingers};
 use crate::leader::waiters::{PendingReply, SafeOffsets, Waiters};
-use crate::link::{Downlink, SlotMessage};
+use crate::link::{Downlink, RecentFrames, SlotMessage};
 use crate::partition::state::{Outbound, PartitionCore};
 
 #[derive(Debug)]
@@ -72,9 +73,10 @@ pub(crate) struct LeaderRole {
     pub(crate) copies: CopyQueue,
     /// The log is allocating space for the next batch.
     awaits_space: bool,
-    /// When to check again, while queued batches wait for the wall clock to be verified or for a commit.
+    /// When to check again, while queued batches wait for the wall clock to be verified.
     held_until: Option<Time>,
-    linger: Linger,
+    /// The queued batches wait for a commit.
+    is_lingering: bool,
     waiters: Waiters,
     handover: Option<Handover>,
     /// Streams that were sent an error. Their batches still in flight must not be appended.
@@ -154,7 +156,7 @@ impl LeaderRole {
             copies: CopyQueue::default(),
             awaits_space: false,
             held_until: None,
-            linger: Linger::default(),
+            is_lingering: false,
             waiters,
             handover,
             broken,
@@ -192,7 +194,7 @@ impl LeaderRole {
     /// Wakes each follower's stream, which then finds that the leader epoch is over.
     fn release_followers(&mut self) {
         for (_, FollowerStream { link, slot, .. }) in std::mem::take(&mut self.followers) {
-            link.mark_moved(slot);
+            link.mark_moved(slot, None);
             link.flush();
         }
     }
@@ -279,7 +281,6 @@ impl LeaderRole {
     pub(crate) fn configure(&mut self, core: &mut PartitionCore, now: Now, assignment: &Assignment) {
         let (sync, min_insync_replicas) = (core.config.sync, core.config.min_insync_replicas);
         let membership = assignment.membership.clone();
-        self.linger.forget_times();
         self.handle_input(core, now, LeaderInput::Reconfigured { membership, sync, min_insync_replicas });
     }
 
@@ -370,24 +371,40 @@ impl LeaderRole {
         self.followers.retain(|_, sent| !(sent.slot == slot && Arc::ptr_eq(&sent.link, link)));
     }
 
-    /// Handles a progress report, unless it is for an earlier follow request.
+    /// Handles a progress report, unless it is for an earlier follow request. Returns whether the partition has work at the end of the
+    /// round.
     pub(crate) fn on_progress(
         &mut self,
         core: &mut PartitionCore,
         now: Now,
         link: &Arc<Downlink>,
         progress: SlotProgress,
-    ) {
+    ) -> bool {
         let follower = link.follower();
-        let Some(sent) = self.followers.get(&follower) else { return };
+        let Some(sent) = self.followers.get(&follower) else { return false };
         if sent.slot != progress.slot || !Arc::ptr_eq(&sent.link, link) {
-            return;
+            return false;
         }
         let broker_epoch = sent.broker_epoch;
         if let Some(wait) = self.leader.ack_wait(now.time, follower, progress.ends) {
             link.waits.record(wait);
         }
-        self.handle_input(core, now, LeaderInput::Progress { follower, broker_epoch, ends: progress.ends });
+        let deadline = self.leader.deadline();
+        self.leader.handle(
+            now.time,
+            LeaderInput::Progress { follower, broker_epoch, ends: progress.ends },
+            &mut self.actions,
+        );
+        let is_due_earlier =
+            self.leader.deadline().is_some_and(|due| deadline.is_none_or(|before| due < before));
+        let has_effects = !self.actions.is_empty() || is_due_earlier;
+        self.run_actions(core);
+
+        // Only the last report of a commit moves the high watermark. The others matter only in these special states.
+        has_effects
+            || self.handover.is_some()
+            || core.mirror != MirrorState::Writable
+            || core.has_work_behind_commits()
     }
 
     /// Records how far a follower has compacted, unless the report is for an earlier follow request.
@@ -454,7 +471,13 @@ impl LeaderRole {
     }
 
     /// Appends queued batches, offers them to followers, and collects the jobs that are due.
-    pub(crate) fn write(&mut self, core: &mut PartitionCore, now: Now, tasks: &mut Vec<Task>) {
+    pub(crate) fn write(
+        &mut self,
+        core: &mut PartitionCore,
+        now: Now,
+        lingers: &mut Lingers,
+        tasks: &mut Vec<Task>,
+    ) {
         if self.leader.deadline().is_some_and(|due| due <= now.time) {
             self.handle_input(core, now, LeaderInput::TimePassed);
         }
@@ -463,14 +486,23 @@ impl LeaderRole {
             !self.queued.is_empty() || self.conditional.has_batches() || self.copies.has_batches();
         self.held_until =
             (now.awaits_verdict && has_batches).then(|| now.time + limits::CLOCK_VERDICT_POLL_INTERVAL);
-        self.linger.on_high_watermark(now.time, self.leader.high_watermark());
-        self.held_until = self.held_until.or_else(|| self.linger_end(core).filter(|end| now.time < *end));
+        let group = if has_batches { CommitGroup::of(&self.leader) } else { None };
+        self.is_lingering = group.is_some_and(|group| self.lingers(core, now, lingers, group));
+
+        let end_before = core.log.end_offset();
+        let unsynced_before = core.log.unsynced_bytes();
         match self.conditional.has_batches() {
             true => self.append_in_turns(core, now, tasks),
             false => self.append_queued(core, now),
         }
         self.append_copies(core, now);
-        self.offer_to_followers(core);
+        if let Some(group) = group
+            && core.log.end_offset() > end_before
+        {
+            lingers.on_appended(now.time, group, core.shared.id, core.log.end_offset());
+        }
+
+        self.offer_to_followers(core, end_before, unsynced_before);
         let sync = core.wants_sync(now);
         core.next_jobs(now, sync, tasks);
         if self.awaits_space && core.is_idle() {
@@ -480,14 +512,22 @@ impl LeaderRole {
         }
     }
 
-    fn offer_to_followers(&mut self, core: &PartitionCore) {
+    /// Takes the log end and the log's unsynced bytes from before this round's appends.
+    fn offer_to_followers(&mut self, core: &PartitionCore, end_before: Offset, unsynced_before: u64) {
         let now = (core.log.end_offset(), core.log.start_offset(), self.leader.high_watermark());
         if std::mem::replace(&mut self.woken_for, now) == now {
             return;
         }
         self.followers.retain(|_, sent| !sent.link.is_closed());
+
+        // Followers that are up to date get the appended bytes, so that their streams need not read and check them again.
+        let appended_bytes = core.log.unsynced_bytes() - unsynced_before;
+        let has_readers = appended_bytes > 0 && !self.followers.is_empty();
+        let bytes = if has_readers { core.log.last_appended(appended_bytes) } else { None };
+        let recent = bytes
+            .map(|bytes| RecentFrames { offsets: end_before..now.0, bytes: Bytes::copy_from_slice(bytes) });
         for sent in self.followers.values() {
-            sent.link.mark_moved(sent.slot);
+            sent.link.mark_moved(sent.slot, recent.clone());
         }
     }
 

@@ -62,8 +62,13 @@ impl RecoveryBacklog {
         }
     }
 
+    /// Returns the part of a log's bytes that is counted.
+    pub(crate) fn round_down(bytes: u64) -> u64 {
+        bytes - bytes % UNIT_BYTES
+    }
+
     pub(crate) fn set_bytes(&mut self, id: TopicPartition, bytes: u64) {
-        let bytes = bytes - bytes % UNIT_BYTES;
+        let bytes = RecoveryBacklog::round_down(bytes);
         let before =
             if bytes == 0 { self.logs.remove(&id) } else { self.logs.insert(id, bytes) }.unwrap_or(0);
         if before == bytes {
@@ -109,6 +114,7 @@ impl Shard {
     pub(crate) fn request_due_checkpoints(&mut self, now: Time) {
         while let Some(id) = self.backlog.take_due(now) {
             if let Some(Slot::Open { partition, .. }) = self.slots.get_mut(&id) {
+                partition.listed_backlog_bytes = 0;
                 partition.request_checkpoint();
                 self.mark_dirty(id);
             }

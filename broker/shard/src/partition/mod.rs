@@ -36,11 +36,14 @@ use crate::event_loop::event::{FetchedFrames, Outcome, SlotProgress};
 use crate::follower::FollowerRole;
 use crate::follower::credit::CreditWindow;
 use crate::handle::request::{CopyReply, CopyRequest, ProduceRequest};
-use crate::handle::{PartitionState, SharedPartition, is_damage, not_leader_error, repairing_error};
+use crate::handle::{
+    PartitionRole, PartitionState, SharedPartition, is_damage, not_leader_error, repairing_error,
+};
 use crate::leader::LeaderRole;
 use crate::leader::admission::await_producer_retry;
 use crate::leader::handover::HandoverGuard;
 use crate::leader::key_lookup::KeyLookupDone;
+use crate::leader::linger::Lingers;
 use crate::leader::resuming::ResumingRole;
 use crate::link::Downlink;
 use crate::partition::producers::LoadedProducers;
@@ -71,6 +74,11 @@ pub(crate) struct Partition {
     pub(crate) is_touched: bool,
     /// The partition's entry in the shard's deadlines.
     pub(crate) scheduled: Option<Time>,
+    /// The partition's entries in the shard's other tables. Comparing with a copy saves each round the lookups.
+    pub(crate) listed_journal_deadline: Option<u64>,
+    pub(crate) listed_backlog_bytes: u64,
+    /// The role that the partition has last published.
+    published_role: Option<PartitionRole>,
     /// The memory of the producer state, as the shard has last counted it.
     producer_bytes: usize,
 }
@@ -148,6 +156,9 @@ impl Partition {
             earlier: None,
             is_touched: false,
             scheduled: None,
+            listed_journal_deadline: None,
+            listed_backlog_bytes: 0,
+            published_role: None,
             producer_bytes: 0,
         };
         partition.core.has_unfinished_salvage = salvage == Some(SalvageEnd::AtArchivedGap);
@@ -205,6 +216,13 @@ impl Partition {
         }
     }
 
+    pub(crate) fn leader_high_watermark(&self) -> Option<Offset> {
+        match &self.role {
+            Role::Leading(leading) => Some(leading.leader.high_watermark()),
+            _ => None,
+        }
+    }
+
     pub(crate) fn followed_leader(&self) -> Option<BrokerId> {
         match &self.role {
             Role::Following(following) => Some(following.leader()),
@@ -258,10 +276,10 @@ impl Partition {
     }
 
     /// Handles a follower's progress report.
-    pub(crate) fn on_progress(&mut self, now: Now, link: &Arc<Downlink>, progress: SlotProgress) {
-        if let Role::Leading(leading) = &mut self.role {
-            leading.on_progress(&mut self.core, now, link, progress);
-        }
+    /// Returns whether the partition has work at the end of the round.
+    pub(crate) fn on_progress(&mut self, now: Now, link: &Arc<Downlink>, progress: SlotProgress) -> bool {
+        let Role::Leading(leading) = &mut self.role else { return false };
+        leading.on_progress(&mut self.core, now, link, progress)
     }
 
     /// Handles a follower's report of how far it has compacted.
@@ -298,10 +316,20 @@ impl Partition {
         }
     }
 
-    pub(crate) fn on_leader_message(&mut self, now: Now, message: LeaderMessage, frames: FetchedFrames) {
-        if let Role::Following(following) = &mut self.role {
-            following.on_leader_message(&mut self.core, now, message, frames);
+    /// Returns whether the partition has work at the end of the round.
+    pub(crate) fn on_leader_message(
+        &mut self,
+        now: Now,
+        message: LeaderMessage,
+        frames: FetchedFrames,
+    ) -> bool {
+        let Role::Following(following) = &mut self.role else { return false };
+        if !self.is_touched && following.try_apply_commit(&mut self.core, now, &message) {
+            self.core.publish_offsets();
+            return false;
         }
+        following.on_leader_message(&mut self.core, now, message, frames);
+        true
     }
 
     /// Takes the progress report for the leader, if one is due.
@@ -488,7 +516,7 @@ impl Partition {
     }
 
     /// Appends queued batches and collects the jobs that are due.
-    pub(crate) fn write(&mut self, now: Now, tasks: &mut Vec<Task>) {
+    pub(crate) fn write(&mut self, now: Now, lingers: &mut Lingers, tasks: &mut Vec<Task>) {
         if let Role::Resuming(resuming) = &mut self.role
             && resuming.advance(&mut self.core, now)
         {
@@ -510,7 +538,7 @@ impl Partition {
             }
         }
         match &mut self.role {
-            Role::Leading(leading) => leading.write(&mut self.core, now, tasks),
+            Role::Leading(leading) => leading.write(&mut self.core, now, lingers, tasks),
             Role::Following(following) => following.write(&mut self.core, now, tasks),
             Role::Resuming(_) => self.core.next_jobs(now, true, tasks),
             Role::Idle => self.core.next_jobs(now, self.core.wants_sync(now), tasks),

@@ -221,7 +221,9 @@ impl Partition {
                 is_followed: false,
             },
         };
-        self.core.shared.publish_role(role);
+        if self.published_role.replace(role) != Some(role) {
+            self.core.shared.publish_role(role);
+        }
     }
 }
 

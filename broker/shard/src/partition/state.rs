@@ -231,6 +231,11 @@ impl PartitionCore {
         Progress { log_end: self.log.end_offset(), durable_end: self.log.durable_end() }
     }
 
+    /// Returns whether compaction or the key index may start a job when a replica's end or the high watermark moves.
+    pub(crate) fn has_work_behind_commits(&self) -> bool {
+        self.config.cleanup.compacts() || self.config.has_key_index
+    }
+
     pub(crate) fn may_lead(&self, assignment: &Assignment) -> bool {
         let is_alone = assignment.membership.replicas.len() == 1;
         self.health.may_lead(is_alone) && (is_alone || assignment.leader_epoch >= self.log.leader_epoch())

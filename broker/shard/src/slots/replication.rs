@@ -136,8 +136,10 @@ impl Shard {
             Event::Progress { link, entries } => {
                 for progress in entries {
                     let id = progress.partition;
-                    if let Some(partition) = self.open_partition(id) {
-                        partition.on_progress(now, &link, progress);
+                    if self
+                        .open_partition(id)
+                        .is_some_and(|partition| partition.on_progress(now, &link, progress))
+                    {
                         self.mark_dirty(id);
                     }
                 }
@@ -196,8 +198,7 @@ impl Shard {
     ) {
         let Some(id) = self.replication.slots.get(&message.slot()).copied() else { return };
         let Some(partition) = self.open_partition(id) else { return };
-        if partition.followed_leader() == Some(leader) {
-            partition.on_leader_message(now, message, frames);
+        if partition.followed_leader() == Some(leader) && partition.on_leader_message(now, message, frames) {
             self.mark_dirty(id);
         }
     }

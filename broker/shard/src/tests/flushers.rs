@@ -20,7 +20,7 @@ fn a_file_job_does_not_wait_behind_a_log_that_is_opened_or_a_key_lookup() {
     let disk = SimDisk::new(1);
     let dir = PathBuf::from("/data");
     disk.create_dir_all(&dir).expect("the disk has room");
-    let back = |events| DirectSender { events, shard: std::thread::current() };
+    let back = |events| DirectSender { events, thread: std::thread::current(), task: Arc::default() };
     // Block the only opener thread: its result is never received.
     let (untaken, receiver) = crossbeam_channel::bounded(0);
     let open = Task::Open {
@@ -79,7 +79,7 @@ fn no_other_job_waits_behind_a_job_of_a_key_index() {
             }
         }
     };
-    let back = |events| DirectSender { events, shard: std::thread::current() };
+    let back = |events| DirectSender { events, thread: std::thread::current(), task: Arc::default() };
     // These jobs block their threads: their results are never received.
     let (untaken, receiver) = crossbeam_channel::bounded(0);
     for kind in [JobKind::IndexKeys, JobKind::BuildKeyIndex] {

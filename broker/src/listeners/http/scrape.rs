@@ -203,9 +203,12 @@ fn write_resource_metrics(page: &mut Page, context: &Context) {
         let help = "Bytes that the broker's process has caused to be written to devices, in whole pages.";
         page.add_scalar("quire_process_written_bytes_total", help, bytes);
     }
-    let mut family = page.add_family("quire_shard_cpu_seconds_total", "Processor time of a shard's thread.");
+    let help = "Processor time of a shard, on its own thread and on the network's threads.";
+    let mut family = page.add_family("quire_shard_cpu_seconds_total", help);
     for (shard, seconds) in process::thread_cpu_seconds("shard-") {
-        family.add(&[("shard", &shard)], seconds);
+        let borrowed =
+            shard.parse().ok().and_then(|shard| context.partitions.router().time_on_network_threads(shard));
+        family.add(&[("shard", &shard)], seconds + borrowed.unwrap_or_default().as_secs_f64());
     }
     let budgets = [
         ("produce", &context.memory.produce),

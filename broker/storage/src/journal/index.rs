@@ -1,14 +1,15 @@
 //! Tracks the entries of the ring that each log still needs. Does no I/O.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use quire_protocol::ids::TopicPartition;
+use rustc_hash::FxHashMap;
 
 use super::ring::EntryLocation;
 
 #[derive(Debug, Default)]
 pub(super) struct Index {
-    logs: BTreeMap<TopicPartition, LogEntries>,
+    logs: FxHashMap<TopicPartition, LogEntries>,
     /// The logs with live entries, by the position of their oldest commit.
     oldest: BTreeSet<(u64, TopicPartition)>,
 }

@@ -103,6 +103,13 @@ impl Log {
         self.journaling.journaled.map(|journaled| journaled.deadline)
     }
 
+    /// Returns the last `len` bytes of the log, if they are in memory. Small appends are, until their sync starts.
+    pub fn last_appended(&self, len: u64) -> Option<&[u8]> {
+        let staged = self.journaling.staged.as_ref()?;
+        let start = staged.len().checked_sub(len)?;
+        Some(&staged.as_bytes()[start as usize..])
+    }
+
     /// The offset up to which the segments themselves are synced.
     pub(super) fn synced_end(&self) -> Offset {
         self.journaling.journaled.map_or(self.durable.next_offset, |journaled| journaled.first_offset)
