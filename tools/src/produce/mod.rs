@@ -20,7 +20,8 @@ use std::time::{Duration, Instant};
 use clap::{Args, ValueEnum};
 use futures_util::FutureExt;
 use quire_client::{
-    Client, Compression, Delivery, PartitionIndex, Producer, Record, RecordMetadata, SendError,
+    Client, Compression, Delivery, PartitionIndex, Producer, ProducerBuilder, Record, RecordMetadata,
+    SendError,
 };
 use quire_command::advice;
 use quire_command::choice::ClusterChoice;
@@ -48,6 +49,10 @@ use trace::Trace;
 
 /// The longest time from enqueueing a record to its acknowledgement.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(30);
+/// Nobody waits for a single record of a file, so its batches fill. Keyed records would otherwise leave in many small batches.
+const FILE_LINGER: Duration = Duration::from_millis(100);
+/// Open batches leave after so many records, so that the run never waits for a linger with all its records in flight.
+const RECORDS_PER_SEND: u64 = limits::PRODUCE_OUTSTANDING_RECORDS as u64 / 2;
 /// How long an aborted run waits for in-flight records before it prints a notice.
 const WAIT_NOTICE_DELAY: Duration = Duration::from_millis(500);
 
@@ -234,7 +239,7 @@ async fn produce(
         output::note("one record a line; Ctrl-D ends");
     }
     let producer = client.producer().compression(args.compression.into()).delivery_timeout(DELIVERY_TIMEOUT);
-    let mut run = ProduceRun::start(args, format, encoder, producer.build())?;
+    let mut run = ProduceRun::start(args, format, encoder, producer)?;
     if args.condition.is_given() {
         return run.send_conditionally().await;
     }
@@ -346,6 +351,7 @@ struct ProduceRun<'a> {
     trace: Option<Trace>,
     records: mpsc::Receiver<Result<BufferedRecord, InputError>>,
     outstanding: VecDeque<(u64, Delivery)>,
+    enqueued: u64,
     /// The line after the last one enqueued.
     next_line: u64,
     account: Summary,
@@ -365,7 +371,7 @@ impl<'a> ProduceRun<'a> {
         args: &'a ProduceArgs,
         format: InputFormat,
         encoder: RecordEncoder,
-        producer: Producer,
+        mut producer: ProducerBuilder,
     ) -> Result<ProduceRun<'a>, Failure> {
         let (records, progress, stored_bytes_read) = match args.command_line_value() {
             Some(value) => {
@@ -379,6 +385,9 @@ impl<'a> ProduceRun<'a> {
             None => {
                 let invocation = Invocation::from_words(args.file.as_deref(), std::env::args());
                 let source = InputSource::open(&invocation)?;
+                if source.stored_bytes.is_some() && !args.condition.is_given() {
+                    producer = producer.linger(FILE_LINGER);
+                }
                 let records = match format {
                     InputFormat::Lines(format) => {
                         let input = RecordInput::new(source.name.clone(), format, source.reader)
@@ -397,7 +406,8 @@ impl<'a> ProduceRun<'a> {
         };
         Ok(ProduceRun {
             args,
-            producer,
+            producer: producer.build(),
+            enqueued: 0,
             records,
             trace: args.trace.then(|| Trace::start(&args.topic)),
             outstanding: VecDeque::new(),
@@ -453,14 +463,24 @@ impl<'a> ProduceRun<'a> {
             Ok(delivery) => {
                 self.outstanding.push_back((line, delivery));
                 self.next_line = line + 1;
+                self.enqueued += 1;
+                if self.enqueued.is_multiple_of(RECORDS_PER_SEND) {
+                    self.send_open_batches();
+                }
                 Ok(())
             }
             Err(error) => Err(StopReason::NotDelivered(DeliveryFailure { line, error })),
         }
     }
 
+    /// Starts a flush and does not wait for it. Each record's delivery reports its outcome.
+    fn send_open_batches(&self) {
+        let _ = self.producer.flush().now_or_never();
+    }
+
     /// Waits for all in-flight records, with a notice if an aborted run takes long. Cancel safe.
     async fn finish(&mut self, ended_early: bool) {
+        self.send_open_batches();
         if ended_early && tokio::time::timeout(WAIT_NOTICE_DELAY, self.drain()).await.is_err() {
             self.progress.note(&in_flight_notice(self.outstanding.len() as u64));
         }
