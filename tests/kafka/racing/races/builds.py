@@ -7,9 +7,11 @@ import collections
 import contextlib
 import time
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from harness import installs
+from harness.processes import run
 from harness.quire import binary
 from harness.scratch import scratch
 from racing import same_client
@@ -30,15 +32,26 @@ BATCH_BYTES = 16384
 BATCH_PARTITIONS = 100
 BATCH_RECORDS = 200_000
 IDLE_SECONDS = 10
+COUNT_SECONDS = 2
 
 
 def main(parser: argparse.ArgumentParser, arguments: list[str]) -> None:
-    loads: dict[str, Callable[[QuireSide], Figures]] = {"batches": batches, "bulk": bulk, "partitions": partitions, "idle": idle}
+    loads: dict[str, Callable[[QuireSide], Figures]] = {
+        "waiting": lambda side: waiting(side, 6, counts_calls=options.counts),
+        "waiting-300": lambda side: waiting(side, 300, counts_calls=options.counts),
+        "batches": batches,
+        "bulk": bulk,
+        "partitions": partitions,
+        "idle": idle,
+    }
     parser.add_argument("others", type=Path, nargs="+", metavar="QUIRE", help="the binary of another build")
     add_option(parser, "--rows", names_of(loads), ",".join(loads), "the rows to measure")
     add_option(parser, "--rounds", at_least(1), 5, "rounds that count")
+    parser.add_argument("--counts", action="store_true", help="also count system calls in the waiting rows; needs perf and root")
     options = parser.parse_args(arguments)
     programs = {"this build": Path(binary())} | {str(other): other.resolve() for other in options.others}
+    if options.counts:
+        installs.need("perf")
     installs.jars()
     same_client.program(BULK)
     enter_namespace(1500)
@@ -62,18 +75,47 @@ def main(parser: argparse.ArgumentParser, arguments: list[str]) -> None:
 
 
 def thread_totals(side: QuireSide) -> collections.Counter[str]:
-    """Returns the brokers' processor time (ns) by the name of the thread and as `all`, and the bytes that the journals wrote."""
+    """Returns the brokers' processor time (ns) by the name of the thread and as `all`, their context switches, and the journals' bytes."""
     totals: collections.Counter[str] = collections.Counter()
     for process in side.brokers.processes:
         for thread in Path(f"/proc/{process.pid}/task").iterdir():
             # The threads for blocking work end when they are idle.
             with contextlib.suppress(FileNotFoundError, ProcessLookupError):
                 name = (thread / "comm").read_text().strip()
-                nanoseconds = int((thread / "schedstat").read_text().split()[0])
-                totals.update({name: nanoseconds, "all": nanoseconds})
+                nanoseconds, _, switches = map(int, (thread / "schedstat").read_text().split())
+                totals.update({name: nanoseconds, "all": nanoseconds, "context switches": switches})
                 if name == "journal":
                     totals["journal bytes"] += int((thread / "io").read_text().partition("wchar:")[2].split()[0])
     return totals
+
+
+def waiting(side: QuireSide, partitions: int, *, counts_calls: bool) -> Figures:
+    """An untimed second first writes to every partition."""
+    row = ROWS["waiting-replicated"]._replace(partitions=partitions)
+    with side.brokers.topic(row) as topic, ThreadPoolExecutor(1) as pool:
+        same_client.load(side.brokers, row._replace(waiting_seconds=1), "wait", topic)
+        calls = pool.submit(system_calls_per_second, side) if counts_calls else None
+        before = thread_totals(side)
+        usage = same_client.load(side.brokers, row, "wait", topic)
+        used = thread_totals(side) - before
+    records, seconds, p50, p99 = map(float, usage.output.split())
+    figures = {
+        "records/s": records / seconds,
+        "p50_ms": p50 * 1e3,
+        "p99_ms": p99 * 1e3,
+        "brokers, µs a record": used["all"] / 1e3 / records,
+        "context switches a record": used["context switches"] / records,
+        "memory_mib": usage.memory_mib,
+    }
+    return figures | ({"system calls a record": calls.result() * seconds / records} if calls else {})
+
+
+def system_calls_per_second(side: QuireSide) -> float:
+    """Counts in the middle of a load that has just started."""
+    time.sleep(COUNT_SECONDS / 2)
+    brokers = ",".join(str(process.pid) for process in side.brokers.processes)
+    report = run("perf", "stat", "--pid", brokers, "-x,", "--log-fd", 1, "--event", "raw_syscalls:sys_enter", "sleep", COUNT_SECONDS)
+    return int(report.split(",")[0]) / COUNT_SECONDS
 
 
 def batches(side: QuireSide) -> Figures:
