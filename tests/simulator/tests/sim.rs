@@ -48,6 +48,15 @@ fn nothing_acknowledged_is_lost_whatever_fails() {
     );
     assert!(with_election_under_way * 5 >= seeds, "a simulation of nothing: {with_election_under_way}");
     assert!(sum.acknowledged > 500 * seeds, "a simulation of nothing: {sum:?}");
+
+    // Few seeds truncate a transactional log, so more of those with transactions run until it has happened often enough.
+    let mut transactional_cuts = sum.transactional_cuts;
+    for seed in (seeds..).filter(|seed| Options::from_seed(*seed).has_transactions()).take(100) {
+        if transactional_cuts >= seeds / 10 {
+            break;
+        }
+        transactional_cuts += run_seed(seed).transactional_cuts;
+    }
     let rare = [
         sum.power_losses,
         sum.wipes,
@@ -86,7 +95,7 @@ fn nothing_acknowledged_is_lost_whatever_fails() {
         sum.epoch_overflows,
         sum.late_requests_refused,
         sum.markers_repeated,
-        sum.transactional_cuts,
+        transactional_cuts,
         sum.aborted_records_skipped,
         sum.compacted_records_skipped,
         sum.inputs_copied,
