@@ -163,7 +163,7 @@ test("a team shares one console", { timeout: 120_000 }, async (t) => {
       return (await session.get("/")).status;
     });
     await page.goto("/topics/salaries");
-    await cluster.shell("quire user password operator && quire user delete reader --yes");
+    await cluster.shell("quire user password operator --yes && quire user delete reader --yes");
     await page.getByText("Your session has ended.").waitFor();
     assert.equal(plain(page.url()), `${link}topics/salaries`);
     assert.deepEqual(await Promise.all(ended), [401, 401, 401]);

@@ -146,8 +146,8 @@ async fn use_command_line(binary: &Path, profile: &Path) -> Result<()> {
         run(&format!("produce notes {value}")).await?;
         assert_eq!(run(consume).await?.trim_end(), value);
     }
-    run("group reset readers --to beginning --yes").await?;
     run("topic trim notes --before 1 --yes").await?;
+    run("group reset readers --to beginning --yes").await?;
     assert_eq!(run(consume).await?.trim_end(), "second");
     assert!(run("group describe readers").await?.contains("notes"));
 

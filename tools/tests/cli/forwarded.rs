@@ -94,7 +94,7 @@ impl HiddenCluster {
     /// Runs the commands that any broker can serve.
     fn administer(&self) {
         self.run("topic create scratch --partitions 3");
-        self.run("topic alter scratch --config retention.ms=60000");
+        self.run("topic alter scratch --config retention.ms=60000 --yes");
         assert!(self.run("topic list").contains("scratch"));
         self.run("topic delete scratch");
         assert!(self.run("user create ann --may consume:orders").contains("PRIVATE KEY"));

@@ -202,7 +202,7 @@ fn a_restored_mirror_aborts_the_transaction_that_was_open_at_its_point() {
 
     let bucket = Home::new();
     let mut standby = start_archiving(&bucket, Some(&primary));
-    standby.run("archive enable --per-topic");
+    standby.run("archive enable --per-topic --yes");
     standby.run("mirror start old t");
     standby.await_status("t", "/0/copied_to", 3);
     standby.await_output("consume t", &numbered(0..2));
