@@ -1,8 +1,8 @@
-//! Shards: threads that own partitions exclusively.
+//! Shards: event loops that own partitions exclusively.
 //!
 //! In each round a shard applies all ready events, writes each partition's batches with one call, hands
 //! blocking disk work to the flushers, and sends the replies that are due. Producers on one partition thus
-//! share a write and a sync, and a shard's state needs no lock.
+//! share a write and a sync, and one lock guards a whole shard.
 //!
 //! The crate's README has a picture of the loop, and says which folder has which subject. The crate is internal to the broker, and any
 //! release may change it.
@@ -361,8 +361,8 @@ impl Shard {
     }
 
     fn release_lingering(&mut self, now: Now) {
-        let high_watermark = |id| match self.slots.get(&id) {
-            Some(Slot::Open { partition, end: None }) => partition.leader_high_watermark(),
+        let high_watermark = |id, group| match self.slots.get(&id) {
+            Some(Slot::Open { partition, end: None }) => partition.leader_high_watermark(group),
             _ => None,
         };
         for id in self.lingers.release(now.time, high_watermark) {

@@ -49,7 +49,7 @@ use trace::Trace;
 
 /// The longest time from enqueueing a record to its acknowledgement.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(30);
-/// Nobody waits for a single record of a file, so its batches fill. Keyed records would otherwise leave in many small batches.
+/// The linger for input from a file, where latency does not matter. Without it, keyed records are sent in many small batches.
 const FILE_LINGER: Duration = Duration::from_millis(100);
 /// Open batches leave after so many records, so that the run never waits for a linger with all its records in flight.
 const RECORDS_PER_SEND: u64 = limits::PRODUCE_OUTSTANDING_RECORDS as u64 / 2;

@@ -315,7 +315,7 @@ fn a_restore_to_an_earlier_point_gives_back_no_access_that_was_taken_away() {
     let report = home.stdout(&["archive", "restore", path(bucket.path()), "--at", &at]);
     assert_eq!(home.stdout(&words("consume orders --no-follow")), "one\n");
     for (name, exit) in [("kept", 0), ("removed", 1), ("denied", 1)] {
-        assert_eq!(report.contains(&format!("\"{name}\" lost permissions")), exit == 1, "{report}");
+        assert_eq!(report.contains(&format!("permissions of \"{name}\" changed")), exit == 1, "{report}");
         create_user(&home, name, "--password");
         home.output(&words(&format!("acl check {name} consume --topic orders")), exit);
     }

@@ -214,8 +214,8 @@ impl Leader {
     fn maximal_in_sync(&self) -> impl Iterator<Item = BrokerId> {
         let proposed = self.proposal.iter().flat_map(|proposal| &proposal.in_sync).map(|(id, _)| *id);
         let pending = self.unresolved.iter().copied().chain(proposed);
-        let counted = if mutant::is_on(Mutant::MaximalIsr) { 0 } else { usize::MAX };
-        self.membership.in_sync.iter().copied().chain(pending.take(counted))
+        let pending = if mutant::is_on(Mutant::MaximalIsr) { None } else { Some(pending) };
+        self.membership.in_sync.iter().copied().chain(pending.into_iter().flatten())
     }
 
     fn advance_high_watermark(&mut self, actions: &mut Vec<LeaderAction>) {

@@ -33,7 +33,7 @@ impl Placement {
             && bytes.is_some_and(|bytes| bytes <= BYTES_MAX)
     }
 
-    /// Takes note of the events of a round, on whichever thread it runs.
+    /// Marks the disk as responsive if the round has a successful sync. Call it for every round.
     pub(crate) fn on_events(&mut self, now: Time, events: &[Event]) {
         if events.iter().any(is_successful_sync) {
             self.responsive_until = now + SYNC_AGE_MAX;

@@ -1,8 +1,8 @@
 //! Runs a shard's rounds, on its own thread or on the network's.
 //!
 //! A change of threads costs more than a small write, and a replicated write passes the shard several times. So a task on the network's
-//! runtime runs the rounds that [`placement`](super::placement) allows there, and the shard's thread runs all others. Whichever of the two
-//! holds the lock owns the shard.
+//! runtime runs the rounds that [`placement`](super::placement) allows there, and the shard's thread runs all others. The task or the
+//! thread owns the shard while it holds the lock.
 
 use std::future::pending;
 use std::pin::pin;

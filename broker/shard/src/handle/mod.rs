@@ -531,7 +531,7 @@ impl SharedPartition {
     /// Subscribes to changes of the high watermark, the log start offset, the role and the state.
     pub(crate) fn changes(&self) -> watch::Receiver<Watermarks> {
         let changes = self.watermarks.subscribe();
-        // With the fence in `publish_watermarks`: either that finds this receiver, or the caller reads the log's new offsets.
+        // Pairs with the fence in `publish_watermarks`: either the publisher sees this receiver, or the caller reads the log's new offsets.
         fence(Ordering::SeqCst);
         changes
     }

@@ -281,7 +281,12 @@ impl Feed {
             if let Some(message) = self.answers.pop_front() {
                 return Some(Next::Send { message, frames: Vec::new() });
             }
-            let slot = self.queue.pop_front()?;
+            // A slot that was woken for a free read may have needed none, so the remaining slots cannot rely on a later read.
+            let slot = match self.queue.pop_front() {
+                Some(slot) => slot,
+                None if self.cold_reads < COLD_READS_MAX => self.cold_queue.pop_front()?,
+                None => return None,
+            };
             if let Some(next) = self.next_for_slot(slot) {
                 return Some(next);
             }

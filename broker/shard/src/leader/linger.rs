@@ -77,18 +77,18 @@ impl Lingers {
     }
 
     /// Returns the partitions whose awaited commit has come, or whose time is up. Call it in each round, before the appends.
-    /// `high_watermark` returns `None` for a partition that is not led here.
+    /// `high_watermark` returns `None` for a partition that has left the group. Its commit would show the time of other replicas.
     pub(crate) fn release(
         &mut self,
         now: Time,
-        high_watermark: impl Fn(TopicPartition) -> Option<Offset>,
+        high_watermark: impl Fn(TopicPartition, CommitGroup) -> Option<Offset>,
     ) -> Vec<TopicPartition> {
         let mut released = Vec::new();
-        for linger in self.groups.values_mut() {
+        for (group, linger) in &mut self.groups {
             let Some(timed) = &mut linger.timed else { continue };
             timed.is_sent = true;
             let timed = *timed;
-            match high_watermark(timed.partition) {
+            match high_watermark(timed.partition, *group) {
                 Some(committed) if committed >= timed.end => linger.on_committed(now.since(timed.at)),
                 Some(_) => {}
                 None => linger.timed = None,
@@ -159,10 +159,10 @@ mod tests {
         let mut lingers = Lingers::default();
         for (group, millis) in commits {
             lingers.on_appended(at(0), *group, partition(0), Offset(1));
-            lingers.release(at(*millis), |_| Some(Offset(1)));
+            lingers.release(at(*millis), |_, _| Some(Offset(1)));
         }
         lingers.on_appended(at(100), under_way, partition(0), Offset(2));
-        assert_eq!(lingers.release(at(100), |_| Some(Offset(1))), []);
+        assert_eq!(lingers.release(at(100), |_, _| Some(Offset(1))), []);
         lingers
     }
 
@@ -174,8 +174,8 @@ mod tests {
     fn partitions_wait_for_a_commit_only_if_they_have_its_replicas() {
         let mut lingers = after_commits(&[(NEAR, 1), (NEAR, 3)], NEAR);
         assert!(holds(&mut lingers, NEAR, 1) && holds(&mut lingers, NEAR, 2) && !holds(&mut lingers, FAR, 3));
-        assert_eq!(lingers.release(at(102), |_| Some(Offset(1))), []);
-        assert_eq!(lingers.release(at(103), |_| Some(Offset(2))), [partition(1), partition(2)]);
+        assert_eq!(lingers.release(at(102), |_, _| Some(Offset(1))), []);
+        assert_eq!(lingers.release(at(103), |_, _| Some(Offset(2))), [partition(1), partition(2)]);
         assert_eq!(lingers.deadline(), None);
     }
 
@@ -183,7 +183,7 @@ mod tests {
     fn the_wait_ends_if_the_timed_partition_loses_its_leader() {
         let mut lingers = after_commits(&[(NEAR, 1), (NEAR, 3)], NEAR);
         assert!(holds(&mut lingers, NEAR, 1));
-        assert_eq!(lingers.release(at(102), |_| None), [partition(1)]);
+        assert_eq!(lingers.release(at(102), |_, _| None), [partition(1)]);
     }
 
     #[test]

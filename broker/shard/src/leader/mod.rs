@@ -40,7 +40,7 @@ use quire_protocol::replicate::{self, LeaderMessage};
 use quire_protocol::stream::Acks;
 use quire_protocol::topic_config::Sync;
 use quire_protocol::transaction::TransactionNumber;
-use quire_protocol::{BrokerId, ErrorCode, LeaderEpoch, Offset, limits};
+use quire_protocol::{BrokerId, ErrorCode, LeaderEpoch, Offset, TopicPartition, limits};
 use quire_storage::{AppendErrorKind, JobEffects, NewBatch};
 use tokio::sync::mpsc;
 
@@ -171,7 +171,7 @@ impl LeaderRole {
     pub(crate) fn end(mut self, core: &mut PartitionCore, refusal: &RequestError, lost: &RequestError) {
         self.reject_writes(core, refusal);
         self.waiters.fail(lost);
-        self.release_followers();
+        self.release_followers(core.shared.id);
     }
 
     /// Ends the leader epoch when this broker also leads the next. A stream belongs to one epoch, so its
@@ -182,7 +182,7 @@ impl LeaderRole {
         next: LeaderEpoch,
     ) -> PendingReplies {
         self.reject_writes(core, &stale_epoch_error(self.leader.leader_epoch(), next));
-        self.release_followers();
+        self.release_followers(core.shared.id);
         PendingReplies { waiters: self.waiters, handover: self.handover, broken: self.broken }
     }
 
@@ -191,11 +191,12 @@ impl LeaderRole {
         self.broker_epoch == assignment.broker_epoch
     }
 
-    /// Wakes each follower's stream, which then finds that the leader epoch is over.
-    fn release_followers(&mut self) {
+    /// Makes every follower ask again. The stream must not infer that from the published role, because it may read that too early.
+    fn release_followers(&mut self, partition: TopicPartition) {
+        let leader_epoch = self.leader.leader_epoch();
         for (_, FollowerStream { link, slot, .. }) in std::mem::take(&mut self.followers) {
-            link.mark_moved(slot, None);
-            link.flush();
+            let message = LeaderMessage::Refused { slot, code: ErrorCode::NotLeader };
+            link.send(SlotMessage { partition, leader_epoch, message });
         }
     }
 
@@ -512,10 +513,10 @@ impl LeaderRole {
         }
     }
 
-    /// Takes the log end and the log's unsynced bytes from before this round's appends.
+    /// Offers this round's appends and offsets to the followers. `end_before` and `unsynced_before` are from before the appends.
     fn offer_to_followers(&mut self, core: &PartitionCore, end_before: Offset, unsynced_before: u64) {
-        let now = (core.log.end_offset(), core.log.start_offset(), self.leader.high_watermark());
-        if std::mem::replace(&mut self.woken_for, now) == now {
+        let offsets = (core.log.end_offset(), core.log.start_offset(), self.leader.high_watermark());
+        if std::mem::replace(&mut self.woken_for, offsets) == offsets {
             return;
         }
         self.followers.retain(|_, sent| !sent.link.is_closed());
@@ -524,8 +525,10 @@ impl LeaderRole {
         let appended_bytes = core.log.unsynced_bytes() - unsynced_before;
         let has_readers = appended_bytes > 0 && !self.followers.is_empty();
         let bytes = if has_readers { core.log.last_appended(appended_bytes) } else { None };
-        let recent = bytes
-            .map(|bytes| RecentFrames { offsets: end_before..now.0, bytes: Bytes::copy_from_slice(bytes) });
+        let recent = bytes.map(|bytes| RecentFrames {
+            offsets: end_before..offsets.0,
+            bytes: Bytes::copy_from_slice(bytes),
+        });
         for sent in self.followers.values() {
             sent.link.mark_moved(sent.slot, recent.clone());
         }

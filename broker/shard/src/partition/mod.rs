@@ -43,7 +43,7 @@ use crate::leader::LeaderRole;
 use crate::leader::admission::await_producer_retry;
 use crate::leader::handover::HandoverGuard;
 use crate::leader::key_lookup::KeyLookupDone;
-use crate::leader::linger::Lingers;
+use crate::leader::linger::{CommitGroup, Lingers};
 use crate::leader::resuming::ResumingRole;
 use crate::link::Downlink;
 use crate::partition::producers::LoadedProducers;
@@ -216,9 +216,12 @@ impl Partition {
         }
     }
 
-    pub(crate) fn leader_high_watermark(&self) -> Option<Offset> {
+    /// Returns the high watermark, if this broker leads the partition with the in-sync replicas of `group`.
+    pub(crate) fn leader_high_watermark(&self, group: CommitGroup) -> Option<Offset> {
         match &self.role {
-            Role::Leading(leading) => Some(leading.leader.high_watermark()),
+            Role::Leading(leading) if CommitGroup::of(&leading.leader) == Some(group) => {
+                Some(leading.leader.high_watermark())
+            }
             _ => None,
         }
     }

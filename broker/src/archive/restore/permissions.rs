@@ -37,7 +37,7 @@ pub(super) fn apply_later_restrictions(restored: &mut Vec<Vec<u8>>, newest: &[Ve
 
     let warning = |principal: String| {
         sentence!(
-            "{principal:?} lost permissions after this restore point, and does not get them back: {}",
+            "the permissions of {principal:?} changed after this restore point; it lacks the later grants and those that were removed: {}",
             command!("acl list --principal {}", principal)
         )
     };

@@ -9,7 +9,7 @@ use clap::Args;
 use quire_broker::mirror_source::{ResponseError, Source, SourceAcl, is_subject};
 use quire_client::Client;
 use quire_client::access::AccessChanges;
-use quire_client::acl::{AclBinding, ResourceType};
+use quire_client::acl::{AclBinding, Operation, ResourceType};
 use quire_client::mirror::TopicSelection;
 use quire_command::choice::ClusterChoice;
 use quire_command::cluster::users::{describe_binding, principal_of};
@@ -150,9 +150,20 @@ async fn describe_excess_access(
     mirrors.retain(|mirror| mirror.source == source.name());
     let grants =
         stored.iter().filter(|entry| entry.resource_type == ResourceType::Topic && !entry.is_denial());
-    let on_mirrors = grants.filter(|entry| mirrors.iter().any(|mirror| entry.covers(&mirror.name)));
+    let is_granted_at_source = |entry: &AclBinding, topic: &str| {
+        let mut grants =
+            at_source.iter().filter(|other| other.resource_type == ResourceType::Topic && !other.is_denial());
+        grants.any(|other| {
+            [entry.principal.as_str(), AclBinding::WILDCARD].contains(&other.principal.as_str())
+                && [entry.operation, Operation::All].contains(&other.operation)
+                && other.covers(topic)
+        })
+    };
+    let is_excess = |entry: &&AclBinding| {
+        mirrors.iter().any(|mirror| entry.covers(&mirror.name) && !is_granted_at_source(entry, &mirror.name))
+    };
 
-    for entry in on_mirrors.filter(|entry| !at_source.contains(entry)) {
+    for entry in grants.filter(is_excess) {
         // An earlier run has reserved the names of the source's users, also of those that the source has deleted since.
         let is_of_source = at_source.iter().any(|other| other.principal == entry.principal)
             || client.admin().describe_principal(&entry.principal).await.is_ok_and(|known| known.is_reserved);
@@ -221,7 +232,7 @@ async fn protect_own_topics(
     for mirror in mirrors.iter().filter(|mirror| mirror.source == source.name()) {
         others.remove(&mirror.name);
     }
-    // An undeletion would bring their records under the grant.
+    // Deleted topics count too, because the grant would cover a topic that is undeleted later.
     let deleted = client.admin().list_deleted_topics().await?.topics.into_iter().map(|topic| topic.name);
     others.extend(
         deleted.filter(|name| {
