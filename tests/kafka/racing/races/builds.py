@@ -75,7 +75,7 @@ def main(parser: argparse.ArgumentParser, arguments: list[str]) -> None:
 
 
 def thread_totals(side: QuireSide) -> collections.Counter[str]:
-    """Returns the brokers' processor time (ns) by the name of the thread and as `all`, their context switches, and the journals' bytes."""
+    """Returns the brokers' processor time (ns) by thread name and as `all`, their context switches, and the journals' bytes."""
     totals: collections.Counter[str] = collections.Counter()
     for process in side.brokers.processes:
         for thread in Path(f"/proc/{process.pid}/task").iterdir():
@@ -114,7 +114,8 @@ def system_calls_per_second(side: QuireSide) -> float:
     """Counts in the middle of a load that has just started."""
     time.sleep(COUNT_SECONDS / 2)
     brokers = ",".join(str(process.pid) for process in side.brokers.processes)
-    report = run("perf", "stat", "--pid", brokers, "-x,", "--log-fd", 1, "--event", "raw_syscalls:sys_enter", "sleep", COUNT_SECONDS)
+    event = "raw_syscalls:sys_enter"
+    report = run("perf", "stat", "--pid", brokers, "-x,", "--log-fd", 1, "--event", event, "sleep", COUNT_SECONDS)
     return int(report.split(",")[0]) / COUNT_SECONDS
 
 
