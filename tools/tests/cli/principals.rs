@@ -91,9 +91,7 @@ fn a_change_that_cuts_off_a_running_client_says_so_first() {
         );
         assert!(!warned.contains("\"idle\""), "{warned}");
     }
-    for change in ["acl remove billing consume --prefix flights", "acl add * read --topic flights --deny"] {
-        assert!(home.expect_failure(&words(change), 1).contains("--yes"), "{change}");
-    }
+    assert!(home.expect_failure(&words("acl add * read --topic flights --deny"), 1).contains("--yes"));
     for change in ["user revoke billing", "user delete billing"] {
         let warned = run(&home, &format!("{change} --dry-run"));
         assert!(warned.contains("warning: \"billing\" loses ") && warned.contains("127.0.0.1"), "{warned}");
@@ -131,6 +129,13 @@ fn a_change_that_cuts_off_a_running_client_says_so_first() {
 
     run(&home, "produce flights two");
     assert_eq!(consumer.line().trim(), "two", "no dry run has changed anything");
+
+    // A script's removal takes effect, because a refusal would leave the access open.
+    let (removed, warned) = home.output(&words("acl remove billing consume --prefix flights"), 0);
+    assert!(
+        removed.starts_with("revoked: ") && warned.contains("can then no longer consume"),
+        "{removed}{warned}"
+    );
 }
 
 #[test]

@@ -20,6 +20,7 @@ use quire_command::{access_preview, advice};
 use serde::Serialize;
 
 use crate::preview::PreviewArgs;
+use crate::question;
 pub use check::CheckArgs;
 pub use operation::PermissionOperation;
 pub use permission::{Permission, PermissionArgs};
@@ -106,6 +107,15 @@ async fn add(
     print_permission(permission, "", args.output.json)
 }
 
+/// Whether a removal does no more than its arguments say. A script then needs no `--yes`, because a refusal would leave the access open.
+async fn takes_only_named_access(client: &Client, principal: &str, changes: &AccessChanges) -> bool {
+    let lifts_denial = changes.removed.bindings.iter().any(|entry| entry.is_denial());
+    if principal == "*" || lifts_denial {
+        return false;
+    }
+    client.admin().describe_principal(principal).await.is_ok_and(|known| known.dead_letter_groups.is_empty())
+}
+
 async fn remove(
     client: &Client,
     ChangeArgs { permission: args, preview }: &ChangeArgs,
@@ -125,6 +135,8 @@ async fn remove(
 
     let mut changes = AccessChanges::default();
     permission.add_to(&mut changes.removed);
+    let is_as_named = takes_only_named_access(client, &args.principal, &changes).await;
+    let preview = PreviewArgs { yes: preview.yes || is_as_named && !question::is_interactive(), ..*preview };
     if !preview.review(client, changes).await? {
         return Ok(());
     }
