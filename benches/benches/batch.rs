@@ -63,7 +63,11 @@ fn bench_decode(c: &mut Criterion) {
 
 /// The leader's check of a produced batch: the CRC, and then the records. Throughput counts bytes before compression.
 fn bench_validate(c: &mut Criterion) {
-    let rules = RecordRules { needs_keys: true, decompressed_bytes_max: BATCH_DECOMPRESSED_BYTES_MAX };
+    let rules = RecordRules {
+        needs_keys: true,
+        decompressed_bytes_max: BATCH_DECOMPRESSED_BYTES_MAX,
+        timestamps: quire_protocol::batch::TimestampLimits::NONE,
+    };
     let mut group = c.benchmark_group("validate 256 KiB batch");
     for size in RECORD_SIZES {
         for compression in (0..).map_while(Compression::from_number) {

@@ -165,6 +165,7 @@ mod share;
 mod slow_warning;
 mod streams;
 mod topic_ids;
+mod topic_partitioner;
 mod traces;
 mod transaction;
 mod warning_limit;
@@ -233,7 +234,7 @@ pub use consumer::{
 pub use error::{Error, ProfileError};
 pub use group::{Assignor, GroupConsumer, GroupConsumerBuilder, GroupLag, GroupPartition, RecordAcks};
 pub use keys::KeyReader;
-pub use offsets::PartitionOffset;
+pub use offsets::{PartitionOffset, TimeRangeOffsets};
 pub use pool::{
     Attempt, DeadLetter, HandlerError, PoolError, PoolHandle, PoolStats, WorkerPool, WorkerPoolBuilder,
 };
@@ -252,6 +253,7 @@ pub use replay::{
 };
 pub use retry::Backoff;
 pub use share::ShareGroupBuilder;
+pub use topic_partitioner::TopicPartitioner;
 pub use transaction::{
     Transaction, TransactionError, TransactionalProducer, TransactionalProducerBuilder, TransformError,
 };
@@ -259,8 +261,9 @@ pub use transaction::{
 pub use bytes::Bytes;
 pub use quire_protocol::batch::{Compression, Header, Record};
 pub use quire_protocol::frame::Chain;
+pub use quire_protocol::key_hash::KeyHash;
 pub use quire_protocol::stream::Acks;
 pub use quire_protocol::transaction::IsolationLevel;
 pub use quire_protocol::{
-    BrokerId, ErrorCode, LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition,
+    BrokerId, ErrorCode, LeaderEpoch, Offset, PartitionIndex, TimeRange, Timestamp, TopicId, TopicPartition,
 };

@@ -1,15 +1,17 @@
 //! Resolves positions to offsets with one request to each leader, for admins and consumers.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::future::BoxFuture;
 use futures_util::future::join_all;
+use quire_protocol::key_hash::KeyHashCounts;
 use quire_protocol::rpc::control::{self, request, response};
 use quire_protocol::sync::{read_lock, write_lock};
 use quire_protocol::transaction::IsolationLevel;
-use quire_protocol::{BrokerId, ErrorCode, Offset, PartitionIndex, Timestamp};
+use quire_protocol::{BrokerId, ErrorCode, Offset, PartitionIndex, TimeRange, Timestamp};
 use tokio::time::{sleep_until, timeout};
 
 use crate::client::Client;
@@ -46,6 +48,61 @@ pub(crate) struct FoundOffset {
     /// The last stable offset for committed reads, or else the high watermark.
     pub readable_end: Offset,
     pub high_watermark: Offset,
+    pub details: LookupDetails,
+}
+
+/// The offsets between which one partition has the records of a time range. Records of other times can lie between them too.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct TimeRangeOffsets {
+    /// The partition.
+    pub partition: PartitionIndex,
+    /// No readable record outside these offsets is in the range.
+    pub offsets: Range<Offset>,
+    /// Whether retention or a trim has deleted records that were not older than the range's start.
+    pub has_deleted_records: bool,
+}
+
+/// A position to resolve, with further questions for the partition's leader.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Lookup {
+    pub position: Position,
+    pub times: Option<TimeRange>,
+    pub with_key_hashes: bool,
+    /// An offset before the log start resolves to the log start, and not to an error.
+    pub accepts_deleted: bool,
+}
+
+/// The responses to the further questions of a [`Lookup`].
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct LookupDetails {
+    /// No record from here on is in the time range; `None` if such a record can be anywhere.
+    pub times_end: Option<Offset>,
+    pub has_deleted_times: bool,
+    pub key_hashes: KeyHashCounts,
+}
+
+impl From<Position> for Lookup {
+    fn from(position: Position) -> Lookup {
+        Lookup { position, times: None, with_key_hashes: false, accepts_deleted: false }
+    }
+}
+
+impl Lookup {
+    fn to_wire(self) -> control::Position {
+        let millis = |time: Option<Timestamp>| time.map(|time| time.0);
+        let times = self
+            .times
+            .map(|times| control::TimeRange { from: millis(times.from), until: millis(times.until) });
+        control::Position { times, with_key_hashes: self.with_key_hashes, ..self.position.to_wire() }
+    }
+}
+
+impl FoundOffset {
+    /// Returns the offset after the last record that can be in the time range of the lookup.
+    pub(crate) fn times_end(&self) -> Offset {
+        self.details.times_end.map_or(self.readable_end, |end| end.min(self.readable_end))
+    }
 }
 
 impl From<FoundOffset> for PartitionOffset {
@@ -124,7 +181,7 @@ type OffsetResult = Result<FoundOffset, OffsetError>;
 pub(crate) async fn list_by_topic_name(
     client: &Client,
     topic: &str,
-    positions: &[(PartitionIndex, Position)],
+    positions: &[(PartitionIndex, impl Into<Lookup> + Copy)],
     isolation: IsolationLevel,
 ) -> Result<ListedOffsets, Error> {
     let known = Box::pin(recent_topic(client, topic)).await?;
@@ -182,7 +239,7 @@ async fn recent_topic(client: &Client, name: &str) -> Result<Arc<TopicMetadata>,
 pub(crate) async fn list_when_confirmed(
     client: &Client,
     topic: &str,
-    positions: &[(PartitionIndex, Position)],
+    positions: &[(PartitionIndex, impl Into<Lookup> + Copy)],
     isolation: IsolationLevel,
 ) -> Result<ListedOffsets, Error> {
     let begun = Instant::now();
@@ -220,12 +277,13 @@ pub(crate) async fn list_with_warnings(
     waiting: RetryLimits,
     client: &Client,
     topic: &str,
-    positions: &[(PartitionIndex, Position)],
+    positions: &[(PartitionIndex, impl Into<Lookup> + Copy)],
     isolation: IsolationLevel,
 ) -> Result<ListedOffsets, Error> {
     let last_error = LastError::default();
     let what = describe_wait(topic, waiting.time_max);
-    let listed = list_with_retries(waiting, client, topic, positions, isolation, &last_error);
+    let lookups = Vec::from_iter(positions.iter().map(|(partition, lookup)| (*partition, (*lookup).into())));
+    let listed = list_with_retries(waiting, client, topic, &lookups, isolation, &last_error);
     slow_warning::with_warnings(&what, &last_error, listed).await
 }
 
@@ -267,7 +325,7 @@ fn list_with_retries<'a>(
     waiting: RetryLimits,
     client: &'a Client,
     topic: &'a str,
-    positions: &'a [(PartitionIndex, Position)],
+    positions: &'a [(PartitionIndex, Lookup)],
     isolation: IsolationLevel,
     last_error: &'a LastError,
 ) -> BoxFuture<'a, Result<ListedOffsets, Error>> {
@@ -347,7 +405,7 @@ fn topic_changed_error(topic: &TopicMetadata) -> Error {
 async fn list_at_leaders(
     client: &Client,
     topic: &Arc<TopicMetadata>,
-    positions: &[(PartitionIndex, Position)],
+    positions: &[(PartitionIndex, impl Into<Lookup> + Copy)],
     isolation: IsolationLevel,
 ) -> Vec<OffsetResult> {
     let mut by_leader: BTreeMap<Option<BrokerId>, Vec<usize>> = BTreeMap::new();
@@ -360,7 +418,8 @@ async fn list_at_leaders(
     }
     let chunks = by_leader.values().flat_map(|indexes| indexes.chunks(PARTITIONS_PER_REQUEST));
     let asked = join_all(chunks.map(async |chunk| {
-        let asked: Vec<_> = chunk.iter().map(|index| positions[*index]).collect();
+        let asked: Vec<_> =
+            chunk.iter().map(|index| (positions[*index].0, positions[*index].1.into())).collect();
         (chunk, request_while_leader(client, topic, &asked, isolation).await)
     }));
     for (chunk, answered) in asked.await {
@@ -373,7 +432,7 @@ async fn list_at_leaders(
 async fn request_while_leader(
     client: &Client,
     topic: &Arc<TopicMetadata>,
-    asked: &[(PartitionIndex, Position)],
+    asked: &[(PartitionIndex, Lookup)],
     isolation: IsolationLevel,
 ) -> Vec<OffsetResult> {
     let partitions: Vec<_> = asked.iter().map(|(partition, _)| *partition).collect();
@@ -401,7 +460,7 @@ async fn request_offsets(
     client: &Client,
     topic: &TopicMetadata,
     first: PartitionIndex,
-    asked: &[(PartitionIndex, Position)],
+    asked: &[(PartitionIndex, Lookup)],
     isolation: IsolationLevel,
 ) -> Result<Vec<Result<FoundOffset, OffsetError>>, Error> {
     let connection = client.metadata().leader(topic, first).await?;
@@ -443,32 +502,43 @@ async fn request_offsets(
 
 fn decode_offset(
     answer: control::PartitionOffset,
-    position: Position,
+    lookup: Lookup,
     isolation: IsolationLevel,
 ) -> Result<FoundOffset, OffsetError> {
     let partition = PartitionIndex(answer.partition);
     let log_start = Offset(answer.log_start_offset);
     let high_watermark = Offset(answer.high_watermark);
-    if let Some(error) = answer.error.filter(|error| error.code != 0) {
-        return Err(match (error.error_code(), position) {
-            (ErrorCode::OffsetOutOfRange, Position::Offset(offset)) => {
-                OffsetError::OutOfRange { partition, offset, log_start, high_watermark }
+    let offset = match answer.error.filter(|error| error.code != 0) {
+        None => Offset(answer.offset),
+        Some(error) => match (error.error_code(), lookup.position) {
+            (ErrorCode::OffsetOutOfRange, Position::Offset(offset))
+                if offset < log_start && lookup.accepts_deleted =>
+            {
+                log_start
             }
-            (ErrorCode::UnknownPartition, _) => OffsetError::UnknownPartition(partition),
-            _ => OffsetError::Other(broker_error(&error, "")),
-        });
-    }
+            (ErrorCode::OffsetOutOfRange, Position::Offset(offset)) => {
+                return Err(OffsetError::OutOfRange { partition, offset, log_start, high_watermark });
+            }
+            (ErrorCode::UnknownPartition, _) => return Err(OffsetError::UnknownPartition(partition)),
+            _ => return Err(OffsetError::Other(broker_error(&error, ""))),
+        },
+    };
+
+    let per_hash = |counts: Vec<u32>| counts.first_chunk().copied().unwrap_or_default();
+    let key_hashes = answer.key_hashes.unwrap_or_default();
+    let details = LookupDetails {
+        times_end: answer.times_end.map(Offset),
+        has_deleted_times: answer.has_deleted_times,
+        key_hashes: KeyHashCounts {
+            keys: key_hashes.keys,
+            fitting: per_hash(key_hashes.fitting),
+            fitting_after_growth: per_hash(key_hashes.fitting_after_growth),
+        },
+    };
     let timestamp = (answer.timestamp != Timestamp::NONE.0).then_some(Timestamp(answer.timestamp));
     let stable = answer.last_stable_offset.filter(|_| isolation == IsolationLevel::ReadCommitted);
     let readable_end = stable.map_or(high_watermark, Offset);
-    Ok(FoundOffset {
-        partition,
-        offset: Offset(answer.offset),
-        timestamp,
-        log_start,
-        readable_end,
-        high_watermark,
-    })
+    Ok(FoundOffset { partition, offset, timestamp, log_start, readable_end, high_watermark, details })
 }
 
 #[cfg(test)]
@@ -487,6 +557,7 @@ mod tests {
             timestamp: None,
             log_start,
             readable_end: high_watermark,
+            details: LookupDetails::default(),
             high_watermark,
         })
     }

@@ -14,9 +14,10 @@ pub enum Position {
     End,
     /// The record at this offset.
     Offset(Offset),
-    /// This many records before the end, but not before the beginning. Compaction may have left fewer.
+    /// This many records before the end, but not before the beginning.
     BeforeEnd(u64),
-    /// The first record with this timestamp or a later one; the end if there is none.
+    /// The first record with this timestamp or a later one; the end if there is none. As the end of a read, it selects records by their
+    /// timestamps instead: see [`ConsumerBuilder::until`](crate::ConsumerBuilder::until).
     Timestamp(Timestamp),
 }
 
@@ -78,7 +79,7 @@ impl Position {
             Position::BeforeEnd(count) => At::BeforeEnd(count),
             Position::Timestamp(timestamp) => At::Timestamp(timestamp.0),
         };
-        control::Position { at: Some(at) }
+        control::Position { at: Some(at), ..Default::default() }
     }
 }
 

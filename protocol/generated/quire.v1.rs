@@ -905,6 +905,12 @@ pub struct PartitionPosition {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Position {
+    /// Also asks where the records of this range end, and whether some were deleted.
+    #[prost(message, optional, tag = "6")]
+    pub times: ::core::option::Option<TimeRange>,
+    /// Also asks which hashes fit the partition's newest keys.
+    #[prost(bool, tag = "7")]
+    pub with_key_hashes: bool,
     #[prost(oneof = "position::At", tags = "1, 2, 3, 4, 5")]
     pub at: ::core::option::Option<position::At>,
 }
@@ -928,6 +934,26 @@ pub mod position {
         #[prost(uint64, tag = "5")]
         BeforeEnd(u64),
     }
+}
+/// The timestamps with from <= timestamp < until (milliseconds). An absent end is no limit.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TimeRange {
+    #[prost(sint64, optional, tag = "1")]
+    pub from: ::core::option::Option<i64>,
+    #[prost(sint64, optional, tag = "2")]
+    pub until: ::core::option::Option<i64>,
+}
+/// How many distinct keys of a partition's newest records each hash would put into that partition.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeyHashCounts {
+    #[prost(uint32, tag = "1")]
+    pub keys: u32,
+    /// For murmur2, CRC-32 and FNV-1a.
+    #[prost(uint32, repeated, tag = "2")]
+    pub fitting: ::prost::alloc::vec::Vec<u32>,
+    /// The same, but all keys count if one smaller partition count explains those that do not fit.
+    #[prost(uint32, repeated, tag = "3")]
+    pub fitting_after_growth: ::prost::alloc::vec::Vec<u32>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ListOffsetsResponse {
@@ -961,6 +987,15 @@ pub struct PartitionOffset {
     /// With with_ages: the oldest few, oldest first.
     #[prost(message, repeated, tag = "121")]
     pub open_transactions: ::prost::alloc::vec::Vec<PartitionTransaction>,
+    /// With times: no readable record from this offset on is in the range. If it is absent, such a record can be anywhere.
+    #[prost(uint64, optional, tag = "8")]
+    pub times_end: ::core::option::Option<u64>,
+    /// With times: whether retention or a trim has deleted records that were not older than the range's start.
+    #[prost(bool, tag = "9")]
+    pub has_deleted_times: bool,
+    /// With with_key_hashes, unless the log cannot be read.
+    #[prost(message, optional, tag = "10")]
+    pub key_hashes: ::core::option::Option<KeyHashCounts>,
 }
 /// A transaction that has records in a partition, and no marker yet.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -22,6 +22,7 @@ pub mod error_code;
 pub mod frame;
 pub mod group_name;
 pub mod ids;
+pub mod key_hash;
 pub mod limits;
 pub mod nearest;
 pub mod pem;
@@ -34,6 +35,7 @@ pub mod rpc;
 pub mod stream;
 pub mod sync;
 pub mod text;
+pub mod time_range;
 pub mod topic_config;
 pub mod transaction;
 pub mod window;
@@ -65,3 +67,4 @@ pub use ids::{
     BrokerId, LeaderEpoch, Offset, PartitionIndex, ProducerEpoch, ProducerId, Sequence, Timestamp, TopicId,
     TopicPartition,
 };
+pub use time_range::TimeRange;

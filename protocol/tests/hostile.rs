@@ -95,8 +95,11 @@ fn check_valid_is_readable(header: BatchHeader, input: &[u8]) {
     batch[22] = header.compression.number();
     batch::seal(&mut batch);
     let Ok(mut header) = BatchHeader::check(&batch) else { return };
-    let rules =
-        batch::RecordRules { needs_keys: false, decompressed_bytes_max: limits::VALIDATION_TURN_BYTES };
+    let rules = batch::RecordRules {
+        needs_keys: false,
+        decompressed_bytes_max: limits::VALIDATION_TURN_BYTES,
+        timestamps: batch::TimestampLimits::NONE,
+    };
     if batch::validate(&mut header, &mut batch, rules).is_ok() {
         assert!(batch::Compactable::open(&header, &batch).is_ok());
         let records = Records::open(&header, &batch.freeze()).expect("it was accepted");

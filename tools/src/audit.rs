@@ -109,7 +109,9 @@ async fn start_consumer(client: &Client, args: &AuditArgs) -> Result<Consumer, F
     } else {
         consumer.until(args.filter.end())
     };
-    consumer.build().await.map_err(|error| match error {
+    let started =
+        consumer.build().await.and_then(|mut consumer| consumer.take_start_error().map_or(Ok(consumer), Err));
+    started.map_err(|error| match error {
         ConsumeError::Broker(error) if error.code() == Some(ErrorCode::UnknownTopic) => missing_log_failure(),
         other => consume_failure("consume", AUDIT_TOPIC, other),
     })

@@ -11,6 +11,7 @@ use quire_command::choice::ClusterChoice;
 use quire_command::connect;
 use quire_command::failure::{Exit, Failure};
 use quire_command::output::{self, counted};
+use quire_command::partitioner;
 use quire_command::record::filter::FilterArgs;
 use quire_command::record_format::Template;
 use quire_command::schema::{RecordPart, SchemaArgs};
@@ -38,7 +39,7 @@ pub struct GetArgs {
     /// Write every record of the key, oldest first
     #[arg(long)]
     history: bool,
-    /// Look in this partition [default: chosen by key, as Kafka's Java client does]
+    /// Look in this partition [default: where the topic's producers put the key]
     #[arg(short, long, value_name = "N")]
     partition: Option<u32>,
     /// How a record is written
@@ -89,28 +90,41 @@ async fn print_records(
     key: Bytes,
     selection: &RecordSelection,
 ) -> Result<Exit, Failure> {
-    let mut reader = client.key_reader(&args.topic, key);
-    if let Some(partition) = args.partition {
-        reader = reader.partition(PartitionIndex(partition));
-    }
     let read_failure = |error| connect::existing_topic_failure(&args.topic, error);
+    let candidates = match args.partition {
+        Some(partition) => vec![PartitionIndex(partition)],
+        None => partitioner::find(client, &args.topic).await?.partitions_of(&key),
+    };
+    let last_records = partitioner::last_records(client, &args.topic, &key, candidates.clone())
+        .await
+        .map_err(read_failure)?;
+
     let mut writer = RecordWriter::new(OutputFormat::new(args.format.as_ref(), args.json, args.parse_json));
     let mut is_deleted = false;
     if args.history {
-        while let Some(page) = reader.next_page().await.map_err(read_failure)? {
-            for record in &page {
-                writer.write(record, &selection.decode(record).await)?;
+        for last in &last_records {
+            let mut reader = client.key_reader(&args.topic, &key).partition(last.partition);
+            while let Some(page) = reader.next_page().await.map_err(read_failure)? {
+                for record in &page {
+                    writer.write(record, &selection.decode(record).await)?;
+                }
             }
         }
-    } else if let Some(record) = reader.latest().await.map_err(read_failure)? {
-        writer.write(&record, &selection.decode(&record).await)?;
+    } else if let Some(record) = last_records.last() {
+        writer.write(record, &selection.decode(record).await)?;
         is_deleted = record.value.is_none();
     }
     writer.out.flush()?;
-    let held = match reader.find_partition().await {
-        Ok(partition) => held_partition_notice(client, &args.topic, partition).await,
-        Err(_) => None,
-    };
+
+    if last_records.len() > 1 {
+        let partitions = Vec::from_iter(last_records.iter().map(|record| record.partition));
+        output::note(&format!(
+            "the key has records in the partitions {}, because its producers use different partitioners; the newest timestamp comes last",
+            output::list(&partitions)
+        ));
+    }
+    let partition = last_records.last().map_or(candidates[0], |record| record.partition);
+    let held = held_partition_notice(client, &args.topic, partition).await;
     if writer.records == 0 {
         let what = format!("the key {:?} has no record in \"{}\"", args.key, args.topic);
         let advice = "an encoded key needs the --key-schema that it was written with, such as id:7";

@@ -124,7 +124,11 @@ impl From<RequestError> for control::Error {
 
 impl From<ValidationError> for RequestError {
     fn from(error: ValidationError) -> RequestError {
-        let code = if error.is_too_large() { ErrorCode::RecordTooLarge } else { ErrorCode::InvalidBatch };
+        let code = match error {
+            ValidationError::Timestamps { .. } => ErrorCode::InvalidRequest,
+            _ if error.is_too_large() => ErrorCode::RecordTooLarge,
+            _ => ErrorCode::InvalidBatch,
+        };
         RequestError::new(code, error)
     }
 }

@@ -6,8 +6,11 @@ use futures_util::future::join_all;
 use quire_base::tasks::spawn_blocking;
 use quire_host::clock::{Clock, SystemClock};
 use quire_protocol::frame::FrameHeader;
+use quire_protocol::key_hash::KeyHashCounts;
 use quire_protocol::transaction::{IsolationLevel, OpenTransaction};
-use quire_protocol::{ErrorCode, LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition};
+use quire_protocol::{
+    ErrorCode, LeaderEpoch, Offset, PartitionIndex, TimeRange, Timestamp, TopicId, TopicPartition,
+};
 use quire_shard::error::{RequestError, Result};
 use quire_shard::{PartitionHandle, not_leader_error};
 use quire_storage::{ReadError, Residency};
@@ -16,8 +19,8 @@ use tokio::time::{Instant, timeout};
 use super::access::{self, Operation};
 use super::authorized::AuthorizedPartition;
 use super::caller::Caller;
-use super::leadership;
 use super::reading::{CountBack, VisibleLog, archived, readable_end};
+use super::{key_hashes, leadership, time_ranges};
 
 /// How long a response waits for the bucket to supply a detail that it may omit.
 pub(super) const OPTIONAL_LOOKUP_TIME_MAX: Duration = Duration::from_secs(1);
@@ -47,6 +50,14 @@ pub(crate) struct ListedOffset {
     pub(crate) log_start: Offset,
     pub(crate) last_stable_offset: Offset,
     pub(crate) high_watermark: Offset,
+}
+
+/// Where the records of a time range are in one partition.
+#[derive(Default)]
+pub(crate) struct FoundTimes {
+    /// No readable record from here on is in the range; `None` if that is unknown.
+    pub(crate) end: Option<Offset>,
+    pub(crate) has_deleted: bool,
 }
 
 /// Resolves positions in one topic.
@@ -83,6 +94,37 @@ impl<'a> OffsetFinder<'a> {
             },
             Err(error) => error.into(),
         }
+    }
+
+    /// Continues a lookup of `at`, which has returned `first`, for a read of these times.
+    pub(crate) async fn find_times(
+        &self,
+        partition: PartitionIndex,
+        times: TimeRange,
+        at: OffsetSpec,
+        first: FoundOffset,
+        isolation: IsolationLevel,
+    ) -> Result<FoundTimes> {
+        let partition =
+            self.caller.context.partitions.leader_replica(TopicPartition { topic: self.topic, partition })?;
+        let has_deleted = match at {
+            OffsetSpec::Timestamp(from) => {
+                time_ranges::has_deleted(self.caller, &partition, from, first).await?
+            }
+            _ => false,
+        };
+        // A client looks up the end for a read from the beginning.
+        let start = if at == OffsetSpec::End { partition.log_start() } else { first.offset };
+        let end =
+            time_ranges::find_end(self.caller, &partition, times, start, isolation, self.opened_at).await;
+        Ok(FoundTimes { end, has_deleted })
+    }
+
+    /// Returns how many of the partition's newest keys each hash would put there, if the log can be read.
+    pub(crate) async fn key_hashes(&self, partition: PartitionIndex) -> Option<KeyHashCounts> {
+        let partition =
+            self.caller.context.partitions.leader_replica(TopicPartition { topic: self.topic, partition });
+        key_hashes::count(self.caller, &partition.ok()?).await
     }
 
     /// Whether the partition may have a later end at a leader that this broker cannot reach.
@@ -215,7 +257,7 @@ async fn find_offset(
         OffsetSpec::Offset(offset) => check_in_range(partition, offset)?,
         OffsetSpec::BeforeEnd(records) => {
             let mut back = CountBack::new(log_start..end, records);
-            if partition.reader().has_transactions() {
+            if partition.reader().has_transactions() || partition.config().cleanup.compacts() {
                 back = look_up(caller, partition, isolation, move |log| log.count_back(back)).await?;
             } else {
                 let local = partition.reader().log_start()..end;
@@ -362,7 +404,7 @@ async fn look_up_time(
 }
 
 /// Runs a lookup that may read from disk.
-async fn look_up<T: Send + 'static>(
+pub(super) async fn look_up<T: Send + 'static>(
     caller: &Caller,
     partition: &PartitionHandle,
     isolation: IsolationLevel,

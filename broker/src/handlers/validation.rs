@@ -10,7 +10,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use quire_base::budget::{Account, Budget, Reservation};
-use quire_protocol::batch::{self, Compression, RecordRules, ValidationError};
+use quire_protocol::batch::{self, Compression, RecordRules, TimestampLimits, ValidationError};
 use quire_protocol::{ErrorCode, limits};
 use quire_shard::error::RequestError;
 
@@ -38,6 +38,7 @@ pub(crate) struct UnvalidatedBatch {
     pub(crate) batch: Batch,
     /// Whether every record must have a key.
     pub(crate) needs_keys: bool,
+    pub(crate) timestamps: TimestampLimits,
 }
 
 /// The batches of one call, in order.
@@ -99,7 +100,8 @@ impl Validator {
 
 impl UnvalidatedBatch {
     fn validate(&mut self, decompressed_bytes_max: usize) -> Result<usize, ValidationError> {
-        let rules = RecordRules { needs_keys: self.needs_keys, decompressed_bytes_max };
+        let rules =
+            RecordRules { needs_keys: self.needs_keys, decompressed_bytes_max, timestamps: self.timestamps };
         batch::validate(&mut self.batch.header, &mut self.batch.bytes, rules)
     }
 }
@@ -148,7 +150,11 @@ mod tests {
         let bytes = builder.finish().expect("it compresses");
         let permit = quire_shard::Permit::default();
         let header = BatchHeader::check(&bytes).expect("just built");
-        UnvalidatedBatch { batch: Batch { header, bytes: bytes[..].into(), permit }, needs_keys: false }
+        UnvalidatedBatch {
+            batch: Batch { header, bytes: bytes[..].into(), permit },
+            needs_keys: false,
+            timestamps: TimestampLimits::NONE,
+        }
     }
 
     fn queue_of(batches: impl IntoIterator<Item = UnvalidatedBatch>) -> ValidationQueue {

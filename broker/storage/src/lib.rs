@@ -51,6 +51,7 @@ mod shared;
 pub mod small_file;
 mod suspicion;
 mod synced_end;
+mod timestamps;
 mod transactions;
 mod unwritten;
 

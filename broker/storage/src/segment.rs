@@ -6,7 +6,7 @@
 use std::io;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, RwLock};
+use std::sync::{Arc, Mutex, MutexGuard, RwLock};
 
 use arc_swap::ArcSwapOption;
 use quire_protocol::frame::FrameHeader;
@@ -18,6 +18,7 @@ use crate::disk::{Disk, DiskFile, OpenMode};
 use crate::index::{SegmentIndex, max_record_timestamp};
 use crate::manifest::{SealedBounds, SegmentEntry, SegmentFile, SegmentName};
 use crate::mmap::Mapping;
+use crate::timestamps::Spans;
 
 #[derive(Debug)]
 pub(crate) struct Segment {
@@ -34,6 +35,7 @@ pub(crate) struct Segment {
     max_timestamp: AtomicI64,
     /// The timestamps that lookups by time have read, while no batch has a max timestamp.
     searched: Mutex<Option<TimeSearchProgress>>,
+    spans: Mutex<Spans>,
     /// The append time of the first frame; `i64::MIN` if unknown.
     first_append_time: AtomicI64,
     last_append_time: AtomicI64,
@@ -140,6 +142,7 @@ impl Segment {
             max_timestamp: AtomicI64::new(extent.max_timestamp.0),
             last_append: Mutex::new(None),
             searched: Mutex::new(None),
+            spans: Mutex::new(Spans::whole(extent.position, None)),
             first_append_time: AtomicI64::new(i64::MIN),
             last_append_time: AtomicI64::new(extent.last_append_time.0),
             aged_position: AtomicU64::new(extent.position),
@@ -199,6 +202,11 @@ impl Segment {
             Some(searched) if searched.position >= self.position() => searched.latest,
             _ => Timestamp(self.last_append_time().0.saturating_add(lead_ms)),
         }
+    }
+
+    /// Locks the lowest timestamps of the segment's parts. Never hold the lock during I/O.
+    pub(crate) fn spans(&self) -> MutexGuard<'_, Spans> {
+        lock(&self.spans)
     }
 
     pub(crate) fn time_search_progress(&self) -> Option<TimeSearchProgress> {
@@ -287,8 +295,8 @@ impl Segment {
         SegmentEntry { name: self.name, sealed: Some(self.sealed_bounds()), is_compacted: false }
     }
 
-    /// Publishes a frame that was written at the end. Only the owner calls this.
-    pub(crate) fn push(&self, frame: &FrameHeader, batch: &[u8]) {
+    /// Publishes a frame that was written at the end. Only the owner calls this. `lowest` is the lowest timestamp of its records, if that is known.
+    pub(crate) fn push(&self, frame: &FrameHeader, batch: &[u8], lowest: Option<Timestamp>) {
         let position = self.position.load(Ordering::Relaxed);
         {
             let mut index = write_lock(&self.index);
@@ -296,6 +304,7 @@ impl Segment {
                 index.add_frame(frame, batch, position, self.index_interval);
             }
         }
+        self.spans().push(frame.frame_len() as u64, lowest);
         if position == 0 {
             self.set_first_append_time(frame.append_time);
         }
@@ -397,6 +406,7 @@ impl Segment {
     pub(crate) fn release_file(&self) -> bool {
         let had_file = self.file.swap(None).is_some();
         let had_map = self.map.swap(None).is_some();
+        self.spans().coarsen();
         if self.is_index_stored.load(Ordering::Relaxed) {
             *write_lock(&self.index) = None;
         }

@@ -9,7 +9,8 @@ use std::sync::{Arc, Mutex};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use quire_protocol::frame::FrameSeed;
-use quire_protocol::ids::Offset;
+use quire_protocol::ids::{Offset, Timestamp};
+use quire_protocol::limits;
 use quire_protocol::sync::lock;
 
 use crate::disk::{Disk, DiskFile};
@@ -19,6 +20,7 @@ use crate::recency::WriteRecency;
 use crate::removals::CompactionBounds;
 use crate::retention::DeletionGate;
 use crate::segment::Segment;
+use crate::timestamps::DeletedTimes;
 use crate::transactions::{SharedTransactions, Transactions};
 
 /// Old segments kept open per log: enough for two sequential readers, each reading one segment ahead.
@@ -49,6 +51,7 @@ pub(crate) struct SharedLog {
     /// How often segments were replaced by compacted or merged copies.
     swap_count: AtomicU64,
     compaction: Mutex<CompactionBounds>,
+    deleted_times: Mutex<Option<DeletedTimes>>,
     key_index: ArcSwapOption<KeyIndex>,
     key_index_files: Mutex<()>,
     pub(crate) transactions: SharedTransactions,
@@ -82,6 +85,7 @@ impl SharedLog {
             opened: Mutex::default(),
             swap_count: AtomicU64::new(0),
             compaction: Mutex::default(),
+            deleted_times: Mutex::default(),
             key_index: ArcSwapOption::empty(),
             key_index_files: Mutex::default(),
             transactions: SharedTransactions::default(),
@@ -152,6 +156,16 @@ impl SharedLog {
         *lock(&self.compaction) = bounds;
     }
 
+    /// Returns `None` unless this replica has deleted the segments before its first one.
+    pub(crate) fn deleted_times(&self) -> Option<DeletedTimes> {
+        let first = self.segments.load().first()?.base_offset();
+        lock(&self.deleted_times).filter(|deleted| deleted.end == first)
+    }
+
+    pub(crate) fn set_deleted_times(&self, deleted: Option<DeletedTimes>) {
+        *lock(&self.deleted_times) = deleted;
+    }
+
     pub(crate) fn key_index(&self) -> Option<Arc<KeyIndex>> {
         self.key_index.load_full()
     }
@@ -207,6 +221,14 @@ impl SharedLog {
     pub(crate) fn drop_segments(&self, count: usize, log_start: Offset) {
         self.raise_log_start(log_start);
         let segments = self.segments();
+        if let Some(first) = segments.get(count)
+            && let Some(highest) =
+                segments[..count].iter().map(|segment| highest_plausible_timestamp(segment)).max()
+        {
+            let highest = self.deleted_times().map_or(highest, |earlier| earlier.highest.max(highest));
+            self.set_deleted_times(Some(DeletedTimes { end: first.base_offset(), highest }));
+        }
+
         let bytes = segments[..count].iter().map(|segment| segment.position()).sum();
         self.segments.store(Arc::new(segments[count..].to_vec()));
         self.size_bytes.fetch_sub(bytes, Ordering::AcqRel);
@@ -266,6 +288,7 @@ impl SharedLog {
             self.high_watermark()
         });
         self.epochs.store(other.epochs());
+        self.set_deleted_times(other.deleted_times());
         self.publish_compaction_bounds(other.compaction_bounds());
         self.publish_key_index(other.key_index());
     }
@@ -316,6 +339,12 @@ impl SharedLog {
     fn lock_open_segments(&self) -> std::sync::MutexGuard<'_, VecDeque<Arc<Segment>>> {
         lock(&self.opened)
     }
+}
+
+/// One deleted timestamp in the far future would otherwise make every later range incomplete.
+fn highest_plausible_timestamp(segment: &Segment) -> Timestamp {
+    let lead_ms = limits::DELETED_TIMESTAMP_LEAD_MAX.as_millis() as i64;
+    segment.timestamp_bound().min(Timestamp(segment.last_append_time().0.saturating_add(lead_ms)))
 }
 
 #[derive(Debug, Clone, Copy)]

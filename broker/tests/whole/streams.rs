@@ -257,7 +257,10 @@ async fn every_kind_of_position_is_found() -> Result<()> {
         At::Timestamp(5),
         At::Offset(9),
     ];
-    let position = |at| PartitionPosition { partition: 0, position: Some(Position { at: Some(at) }) };
+    let position = |at| PartitionPosition {
+        partition: 0,
+        position: Some(Position { at: Some(at), ..Default::default() }),
+    };
     let list = ListOffsetsRequest {
         with_ages: false,
         read_committed: false,

@@ -234,7 +234,7 @@ fn locate(
 fn ages_request(records: &[RecordId]) -> request::Body {
     let position = |(id, offset): &RecordId| control::PartitionPosition {
         partition: id.partition.0,
-        position: Some(control::Position { at: Some(position::At::Offset(offset.0)) }),
+        position: Some(control::Position { at: Some(position::At::Offset(offset.0)), ..Default::default() }),
     };
     request::Body::ListOffsets(control::ListOffsetsRequest {
         topic_id: records.first().map(|(id, _)| id.topic.as_bytes().to_vec()).unwrap_or_default(),

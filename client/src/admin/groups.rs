@@ -552,6 +552,7 @@ impl Admin {
             position: Some(control::Position {
                 // Only lookups by offset return ages. An offset before the log start gets the first record's.
                 at: Some(position::At::Offset(committed.map_or(0, |offset| offset.0))),
+                ..control::Position::default()
             }),
         };
         let body = request::Body::ListOffsets(control::ListOffsetsRequest {

@@ -470,6 +470,35 @@ impl Admin {
         answers.into_iter().map(public).collect()
     }
 
+    /// Returns, for each of these partitions, the offsets between which a consumer finds the records of a time range.
+    ///
+    /// # Errors
+    /// As [`Admin::list_offsets`].
+    pub async fn list_time_range(
+        &self,
+        topic: &str,
+        partitions: impl IntoIterator<Item = PartitionIndex>,
+        times: crate::TimeRange,
+        isolation: IsolationLevel,
+    ) -> Result<Vec<offsets::TimeRangeOffsets>, Error> {
+        // The leader confirms its end only for a lookup of another position than the beginning.
+        let position = times.from.map_or(Position::End, Position::Timestamp);
+        let lookup = offsets::Lookup { times: Some(times), ..position.into() };
+        let lookups = Vec::from_iter(partitions.into_iter().map(|partition| (partition, lookup)));
+        let (topic, answers) = offsets::list_when_confirmed(&self.client, topic, &lookups, isolation).await?;
+
+        let public = |answer: Result<offsets::FoundOffset, offsets::OffsetError>| {
+            let found = answer.map_err(|refused| refused.into_error(&topic))?;
+            let start = if times.from.is_some() { found.offset } else { found.log_start };
+            Ok(offsets::TimeRangeOffsets {
+                partition: found.partition,
+                offsets: start..found.times_end().max(start),
+                has_deleted_records: found.details.has_deleted_times,
+            })
+        };
+        answers.into_iter().map(public).collect()
+    }
+
     /// Returns the cluster's id and brokers.
     ///
     /// # Errors

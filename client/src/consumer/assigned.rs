@@ -109,6 +109,7 @@ impl AssignedPartitions {
             buffers,
             order: PartitionOrder::Turns(None),
             failures: std::collections::VecDeque::new(),
+            start_errors: std::collections::VecDeque::new(),
             unfinished: 0,
             growth: None,
             time_slice: Default::default(),

@@ -6,14 +6,14 @@ use std::time::{Duration, Instant};
 
 use quire_protocol::stream::Start;
 use quire_protocol::transaction::IsolationLevel;
-use quire_protocol::{CollectBTree, Offset, PartitionIndex, limits};
+use quire_protocol::{CollectBTree, Offset, PartitionIndex, TimeRange, Timestamp, limits};
 use tokio::task::JoinSet;
 
 use crate::client::Client;
 use crate::clock;
 use crate::metadata::TopicMetadata;
 use crate::moment;
-use crate::offsets::{self, FoundOffset, OffsetError, RetryLimits};
+use crate::offsets::{self, FoundOffset, Lookup, OffsetError, RetryLimits};
 use crate::position::Position;
 use crate::streams;
 
@@ -23,6 +23,7 @@ use super::fetcher::Fetcher;
 use super::growth::TopicGrowth;
 use super::merge::{NextRecordState, TimestampMerge};
 use super::near::ReplicaSelector;
+use super::replay_merge::ReplayMerge;
 use super::stats::ConsumerMonitor;
 use super::{ConsumeError, Consumer, PartitionOrder};
 
@@ -47,6 +48,8 @@ pub(crate) struct ConsumerOptions {
     pub end_offsets: BTreeMap<PartitionIndex, Offset>,
     pub follow: bool,
     pub merge_by_time: bool,
+    /// Merges by the times at which a replay plays the records.
+    pub is_replay: bool,
     pub memory_bytes: usize,
     pub retry_timeout: Duration,
     pub rack: Option<String>,
@@ -71,6 +74,7 @@ impl ConsumerBuilder {
             end_offsets: BTreeMap::new(),
             follow: false,
             merge_by_time: false,
+            is_replay: false,
             memory_bytes: limits::CONSUMER_MEMORY_BYTES_DEFAULT,
             retry_timeout: Duration::from_secs(60),
             rack: None,
@@ -113,6 +117,10 @@ impl ConsumerBuilder {
 
     /// Where to stop, in every partition: before the record there. Default the end at the time of building, or never
     /// if it follows. An offset that reads as a time, such as 1371081600000, is rejected where every partition ends before it.
+    ///
+    /// With a time, the consumer returns exactly the records that are older, wherever they are in the log. If [`ConsumerBuilder::from`] is
+    /// a time too, it also leaves out the records before that one. Both limits also apply to partitions that have their own offsets. A
+    /// consumer that follows stops at the first later record that was also appended after that time.
     #[must_use]
     pub fn until(mut self, position: Position) -> ConsumerBuilder {
         self.options.until = Some(position);
@@ -182,8 +190,10 @@ impl ConsumerBuilder {
     /// Looks up the topic and the positions, and starts to read.
     ///
     /// # Errors
-    /// At once if the topic, a partition or a position does not exist. After the retry timeout, with warnings
+    /// At once if the topic or a partition does not exist, or an offset is beyond the end. After the retry timeout, with warnings
     /// in the log, if no broker is reachable or a partition has no leader.
+    ///
+    /// If the records at the start were deleted, the stream's first item is that error, and [`Consumer::recover`] continues.
     ///
     /// A consumer that follows without `until`, from the beginning or an offset, waits at most two seconds
     /// for leaderless partitions. They start once they have a leader, or fail later.
@@ -233,6 +243,15 @@ pub(super) struct ReadPlan {
     pub bound: StopBound,
     pub log_start: Offset,
     pub high_watermark: Offset,
+    /// If set, the partition returns an error, and starts only after [`Consumer::recover`].
+    pub deleted: Option<DeletedStart>,
+}
+
+/// A requested start whose records were deleted.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum DeletedStart {
+    Offset(Offset),
+    Time(Timestamp),
 }
 
 impl ConsumerOptions {
@@ -285,14 +304,29 @@ impl ConsumerOptions {
         }
     }
 
-    /// Returns the positions to resolve: the start, and the end if only the broker can find it.
+    /// Returns the timestamps of the records that are returned. Only a read that ends at a time leaves records out.
+    pub(super) fn times(&self) -> TimeRange {
+        let time = |position| if let Position::Timestamp(time) = position { Some(time) } else { None };
+        match self.until.and_then(time) {
+            Some(until) => TimeRange { from: time(self.from), until: Some(until) },
+            None => TimeRange::default(),
+        }
+    }
+
+    /// Returns the positions to resolve: the start, and the end if only the broker can count back to it.
     fn positions_to_resolve(
         &self,
         partition: PartitionIndex,
-    ) -> impl Iterator<Item = (PartitionIndex, Position)> {
-        std::iter::once(self.start_to_resolve(partition))
-            .chain(self.until_to_resolve(partition))
-            .map(move |position| (partition, position))
+    ) -> impl Iterator<Item = (PartitionIndex, Lookup)> {
+        let position = self.start_to_resolve(partition);
+        let has_time = [Some(position), self.end_of(partition)]
+            .iter()
+            .any(|it| matches!(it, Some(Position::Timestamp(_))));
+        let start =
+            Lookup { times: has_time.then(|| self.times()), accepts_deleted: true, ..position.into() };
+        std::iter::once(start)
+            .chain(self.until_to_resolve(partition).map(Lookup::from))
+            .map(move |lookup| (partition, lookup))
     }
 
     /// A read from the beginning that stops at the current end looks up that end, and the response includes the log start. A leader does
@@ -306,8 +340,7 @@ impl ConsumerOptions {
     }
 
     fn until_to_resolve(&self, partition: PartitionIndex) -> Option<Position> {
-        self.end_of(partition)
-            .filter(|until| matches!(until, Position::Timestamp(_) | Position::BeforeEnd(_)))
+        self.end_of(partition).filter(|until| matches!(until, Position::BeforeEnd(_)))
     }
 
     fn plan_partition(
@@ -320,7 +353,15 @@ impl ConsumerOptions {
             (Err(_), Some((start, position))) => {
                 let (start, bound) = (Some(start), StopBound::default());
                 let (log_start, high_watermark) = (Offset::ZERO, Offset::ZERO);
-                return Ok(ReadPlan { partition, start, position, bound, log_start, high_watermark });
+                return Ok(ReadPlan {
+                    partition,
+                    start,
+                    position,
+                    bound,
+                    log_start,
+                    high_watermark,
+                    deleted: None,
+                });
             }
             (from, _) => from?,
         };
@@ -335,9 +376,15 @@ impl ConsumerOptions {
             _ => (Start::Offset(from.offset), from.offset),
         };
         let is_empty = bound.end.is_some_and(|end| position >= end);
+        let deleted = match self.start_of(partition) {
+            Position::Offset(offset) if offset < from.offset => Some(DeletedStart::Offset(offset)),
+            Position::Timestamp(time) if from.details.has_deleted_times => Some(DeletedStart::Time(time)),
+            _ => None,
+        };
         Ok(ReadPlan {
             partition,
-            start: (!is_empty).then_some(start),
+            deleted,
+            start: (!is_empty && deleted.is_none()).then_some(start),
             position,
             bound,
             log_start: from.log_start,
@@ -359,20 +406,36 @@ impl ConsumerOptions {
     }
 
     fn stop_bound(&self, from: &FoundOffset, until: Option<&FoundOffset>) -> StopBound {
+        let times = self.times();
         let now_end = (!self.follow).then_some(from.readable_end);
         let end = match self.end_of(from.partition) {
-            None => return StopBound { end: now_end, time: None },
+            None => return StopBound { end: now_end, times, times_end: None },
             Some(Position::Beginning) => from.log_start,
             Some(Position::End) => from.readable_end,
             Some(Position::Offset(offset)) => offset,
             Some(Position::BeforeEnd(_)) => until.map_or(from.readable_end, |found| found.offset),
-            Some(Position::Timestamp(time)) => match until {
-                Some(found) if found.timestamp.is_some() => found.offset,
-                // No such record yet; a following consumer stops when it arrives.
-                _ => return StopBound { end: now_end, time: self.follow.then_some(time) },
-            },
+            Some(Position::Timestamp(_)) if self.follow => {
+                return StopBound { end: None, times, times_end: Some(from.times_end()) };
+            }
+            Some(Position::Timestamp(_)) => from.times_end(),
         };
-        StopBound { end: Some(now_end.map_or(end, |now_end| end.min(now_end))), time: None }
+        StopBound { end: Some(now_end.map_or(end, |now_end| end.min(now_end))), times, times_end: None }
+    }
+}
+
+impl ReadPlan {
+    /// Returns the error for a partition whose start was deleted.
+    fn start_error(&self, topic: &Arc<str>) -> Option<ConsumeError> {
+        let ReadPlan { partition, log_start, high_watermark, .. } = *self;
+        let topic = Arc::clone(topic);
+        Some(match self.deleted? {
+            DeletedStart::Offset(offset) => {
+                ConsumeError::OffsetOutOfRange { topic, partition, offset, log_start, high_watermark }
+            }
+            DeletedStart::Time(from) => {
+                ConsumeError::TimeOutOfRange { topic, partition, from, log_start, next: self.position }
+            }
+        })
     }
 }
 
@@ -384,6 +447,9 @@ fn start_consumer(
 ) -> Consumer {
     let buffers = Arc::new(FetchBuffers::new([]));
     let order = match options.merge_by_time {
+        _ if options.is_replay => {
+            PartitionOrder::Replay(Box::new(ReplayMerge::new(options.times().from, clock::now())))
+        }
         false => PartitionOrder::Turns(None),
         true => PartitionOrder::ByTime {
             merge: TimestampMerge::new(0),
@@ -403,6 +469,7 @@ fn start_consumer(
         buffers,
         order,
         failures: VecDeque::new(),
+        start_errors: VecDeque::new(),
         unfinished: 0,
         _fetchers: JoinSet::new(),
     };
@@ -425,7 +492,14 @@ impl Consumer {
         for plan in plans {
             let slot = self.buffers.add(plan.start, plan.high_watermark);
             assert_eq!(slot, self.cursors.len(), "a partition's buffer and cursor have the same index");
-            let cursor = Cursor::new(Arc::clone(&topic.name), plan.partition, plan.position, plan.bound);
+            let mut cursor = Cursor::new(Arc::clone(&topic.name), plan.partition, plan.position, plan.bound);
+            if let Some(error) = plan.start_error(&topic.name) {
+                self.start_errors.push_back(error);
+                cursor.finish(cursor.generation());
+            }
+            if let PartitionOrder::Replay(merge) = &mut self.order {
+                merge.add(cursor.is_finished());
+            }
             if let PartitionOrder::ByTime { merge, fronts, .. } = &mut self.order {
                 merge.add(if cursor.is_finished() {
                     NextRecordState::None
@@ -460,7 +534,7 @@ impl Consumer {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quire_protocol::Timestamp;
+    use crate::offsets::LookupDetails;
 
     fn test_options(until: Option<Position>, follow: bool) -> ConsumerOptions {
         ConsumerOptions {
@@ -472,6 +546,7 @@ mod tests {
             end_offsets: BTreeMap::new(),
             follow,
             merge_by_time: false,
+            is_replay: false,
             memory_bytes: 1,
             retry_timeout: Duration::ZERO,
             rack: None,
@@ -487,6 +562,7 @@ mod tests {
             log_start: Offset(10),
             readable_end: Offset(100),
             high_watermark: Offset(120),
+            details: LookupDetails::default(),
         }
     }
 
@@ -504,7 +580,7 @@ mod tests {
         for (until, follow, expected) in cases {
             let bound = test_options(until, follow).stop_bound(&test_offset(10, None), None);
             assert_eq!(bound.end, expected.map(Offset), "{until:?} follow {follow}");
-            assert_eq!(bound.time, None);
+            assert_eq!(bound.times, TimeRange::default());
         }
     }
 
@@ -513,7 +589,8 @@ mod tests {
     fn bounded_read_from_the_beginning_looks_up_the_end() {
         for (until, follow) in [(None, false), (Some(Position::End), false), (Some(Position::End), true)] {
             let options = test_options(until, follow);
-            let asked: Vec<_> = options.positions_to_resolve(PartitionIndex(0)).map(|(_, at)| at).collect();
+            let asked: Vec<_> =
+                options.positions_to_resolve(PartitionIndex(0)).map(|(_, at)| at.position).collect();
             assert_eq!(asked, [Position::End]);
 
             let mut answers = [Ok(test_offset(100, None))].into_iter();
@@ -528,7 +605,8 @@ mod tests {
     #[test]
     fn until_before_the_end_is_resolved_by_the_broker() {
         let options = test_options(Some(Position::BeforeEnd(30)), false);
-        let asked: Vec<_> = options.positions_to_resolve(PartitionIndex(0)).map(|(_, at)| at).collect();
+        let asked: Vec<_> =
+            options.positions_to_resolve(PartitionIndex(0)).map(|(_, at)| at.position).collect();
         assert_eq!(asked, [Position::End, Position::BeforeEnd(30)]);
         let mut answers = [test_offset(10, None), test_offset(55, None)].into_iter().map(Ok);
         let plan = options.plan_partition(PartitionIndex(0), &mut answers).expect("answered");
@@ -536,16 +614,18 @@ mod tests {
     }
 
     #[test]
-    fn until_time_resolves_to_an_offset_or_is_awaited() {
-        let until = Some(Position::Timestamp(Timestamp(7)));
-        let bound = |follow, found: &FoundOffset| {
-            test_options(until, follow).stop_bound(&test_offset(10, None), Some(found))
+    fn until_time_ends_after_the_last_record_of_the_range_or_is_awaited() {
+        let bound = |follow, times_end: Option<u64>| {
+            let details = LookupDetails { times_end: times_end.map(Offset), ..LookupDetails::default() };
+            let found = FoundOffset { details, ..test_offset(10, None) };
+            let bound =
+                test_options(Some(Position::Timestamp(Timestamp(7))), follow).stop_bound(&found, None);
+            assert_eq!(bound.times, TimeRange { from: None, until: Some(Timestamp(7)) });
+            (bound.end, bound.times_end)
         };
-        let found = test_offset(42, Some(8));
-        assert_eq!(bound(true, &found).end, Some(Offset(42)));
-        let none = test_offset(100, None);
-        assert_eq!((bound(false, &none).end, bound(false, &none).time), (Some(Offset(100)), None));
-        assert_eq!((bound(true, &none).end, bound(true, &none).time), (None, Some(Timestamp(7))));
+        assert_eq!(bound(false, Some(42)), (Some(Offset(42)), None));
+        assert_eq!(bound(false, None), (Some(Offset(100)), None), "the broker does not know the end");
+        assert_eq!(bound(true, Some(42)), (None, Some(Offset(42))));
     }
 
     #[test]

@@ -4,9 +4,9 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
-use quire_protocol::batch::{BatchHeader, RecordView, Records, RecordsError};
+use quire_protocol::batch::{BatchHeader, Compression, RecordView, Records, RecordsError};
 use quire_protocol::frame::{FrameHeader, HEADER_LEN};
-use quire_protocol::{LeaderEpoch, Offset, PartitionIndex, Timestamp};
+use quire_protocol::{LeaderEpoch, Offset, PartitionIndex, TimeRange, Timestamp};
 
 use super::buffer::Generation;
 use super::frames::Slice;
@@ -18,14 +18,25 @@ use super::{ConsumeError, ConsumedRecord, PartitionChain};
 pub(super) struct StopBound {
     /// Reading stops before this offset.
     pub end: Option<Offset>,
-    /// Before the first record with this timestamp or a later one.
-    pub time: Option<Timestamp>,
+    /// Records with other timestamps are skipped.
+    pub times: TimeRange,
+    /// For a consumer that follows: the offset after the records that `times` had at the start. From here on, reading stops at the first
+    /// record that is after `times` both by its timestamp and by the broker's clock.
+    pub times_end: Option<Offset>,
 }
 
 impl StopBound {
+    /// Whether this record is returned.
+    #[inline(always)]
+    fn includes(&self, offset: Offset, timestamp: Timestamp) -> bool {
+        self.end.is_none_or(|end| offset < end) && self.times.contains(timestamp)
+    }
+
     /// Whether reading stops before this record.
-    fn excludes(&self, offset: Offset, timestamp: Timestamp) -> bool {
-        self.end.is_some_and(|end| offset >= end) || self.time.is_some_and(|time| timestamp >= time)
+    fn stops_at(&self, record: &RecordView, append_time: Timestamp) -> bool {
+        let is_after_times = self.times.ends_before(record.timestamp.min(append_time));
+        self.end.is_some_and(|end| record.offset >= end)
+            || (is_after_times && self.times_end.is_some_and(|end| record.offset >= end))
     }
 }
 
@@ -40,6 +51,8 @@ pub(super) struct Cursor {
     last_epoch: Option<LeaderEpoch>,
     /// The leader epoch of the frame that was opened last.
     frame_epoch: LeaderEpoch,
+    frame_append_time: Timestamp,
+    frame_compression: Compression,
     /// The leader epochs of the frames that were opened since the last seek.
     epochs: EpochHistory,
     bound: StopBound,
@@ -90,6 +103,8 @@ impl Cursor {
             position,
             last_epoch: None,
             frame_epoch: LeaderEpoch(0),
+            frame_append_time: Timestamp::NONE,
+            frame_compression: Compression::None,
             epochs: EpochHistory::default(),
             bound,
             is_finished: bound.end.is_some_and(|end| position >= end),
@@ -130,6 +145,11 @@ impl Cursor {
     /// Returns an earlier position, with its leader epoch if it was read since the last seek.
     pub(super) fn position_at(&self, offset: Offset) -> ReadPosition {
         self.epochs.position_at(offset)
+    }
+
+    /// Returns the compression of the batch of the record that was decoded last.
+    pub(super) fn compression(&self) -> Compression {
+        self.frame_compression
     }
 
     pub(super) fn is_finished(&self) -> bool {
@@ -212,6 +232,7 @@ impl Cursor {
 
     fn enter_frame(&mut self, frame: &FrameHeader) {
         self.frame_epoch = frame.leader_epoch;
+        self.frame_append_time = frame.append_time;
         self.epochs.record_epoch(frame.leader_epoch, frame.base_offset);
     }
 
@@ -222,7 +243,7 @@ impl Cursor {
         let (records, _) = self.records.as_mut().filter(|_| !self.is_finished)?;
         let (position, bound) = (self.position, &self.bound);
         let record =
-            records.next_if(|offset, timestamp| offset >= position && !bound.excludes(offset, timestamp))?;
+            records.next_if(|offset, timestamp| offset >= position && bound.includes(offset, timestamp))?;
         self.advance_past_record(record.offset);
         self.count_returned();
         Some(self.to_consumed_record(record))
@@ -248,12 +269,14 @@ impl Cursor {
             match records.next() {
                 Some(Ok(record)) if record.offset < self.position => {}
                 Some(Ok(record)) => {
-                    if self.bound.excludes(record.offset, record.timestamp) {
+                    if self.bound.stops_at(&record, self.frame_append_time) {
                         self.is_finished = true;
                         break;
                     }
                     self.advance_past_record(record.offset);
-                    return CursorStep::Record(self.to_consumed_record(record));
+                    if self.bound.times.contains(record.timestamp) {
+                        return CursorStep::Record(self.to_consumed_record(record));
+                    }
                 }
                 Some(Err(error)) => {
                     let offsets = offsets.clone();
@@ -307,6 +330,7 @@ impl Cursor {
             self.advance_to(frame.next_offset());
             return Ok(None);
         }
+        self.frame_compression = header.compression;
         let offsets = frame.base_offset..frame.next_offset();
         match Records::open(&header, &batch) {
             Ok(records) => self.records = Some((records, offsets)),
@@ -368,7 +392,7 @@ impl Drop for Cursor {
 pub(super) mod tests {
     use super::*;
     use crate::fixtures::{seal_frame, test_partition};
-    use quire_protocol::batch::{BatchBuilder, Compactable, Compression, Record};
+    use quire_protocol::batch::{BatchBuilder, Compactable, Record};
     use quire_protocol::frame::{Chain, FrameSeed};
 
     /// One slice of frames of three records each, from `base` on, whose timestamps are their offsets.
@@ -459,7 +483,7 @@ pub(super) mod tests {
             assert_eq!(drain_offsets(&mut cursor).0, Vec::<u64>::new());
             assert_eq!(cursor.position(), Offset(15), "what is gone is passed");
         }
-        let mut cursor = test_cursor(0, StopBound { end: Some(Offset(5)), time: None });
+        let mut cursor = test_cursor(0, StopBound { end: Some(Offset(5)), ..StopBound::default() });
         cursor.load_slice(compact_slice(test_slice(0, 3, Compression::None), |delta| delta == 0));
         let (offsets, then) = drain_offsets(&mut cursor);
         assert_eq!(offsets, [0, 3]);
@@ -467,11 +491,20 @@ pub(super) mod tests {
     }
 
     #[test]
+    fn records_of_other_times_are_skipped_and_do_not_end_the_partition() {
+        let times = TimeRange { from: Some(Timestamp(2)), until: Some(Timestamp(4)) };
+        let mut cursor = test_cursor(0, StopBound { end: Some(Offset(9)), times, times_end: None });
+        cursor.load_slice(test_slice(0, 3, Compression::None));
+        assert_eq!((drain_offsets(&mut cursor).0, cursor.position()), (vec![2, 3], Offset(9)));
+    }
+
+    #[test]
     fn it_stops_before_its_end_and_before_its_time() {
+        let until = |time| TimeRange { from: None, until: Some(Timestamp(time)) };
         let bounds = [
-            (StopBound { end: Some(Offset(5)), time: None }, 5),
-            (StopBound { end: None, time: Some(Timestamp(7)) }, 7),
-            (StopBound { end: Some(Offset(6)), time: Some(Timestamp(100)) }, 6),
+            (StopBound { end: Some(Offset(5)), ..StopBound::default() }, 5),
+            (StopBound { end: None, times: until(0), times_end: Some(Offset::ZERO) }, 0),
+            (StopBound { end: Some(Offset(6)), times: until(100), times_end: None }, 6),
         ];
         for (bound, stop) in bounds {
             let mut cursor = test_cursor(0, bound);
@@ -484,7 +517,7 @@ pub(super) mod tests {
 
     #[test]
     fn cursor_at_its_end_is_finished() {
-        let at_end = StopBound { end: Some(Offset(5)), time: None };
+        let at_end = StopBound { end: Some(Offset(5)), ..StopBound::default() };
         assert!(matches!(test_cursor(5, at_end).next(), CursorStep::Finished));
     }
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use quire_protocol::{ErrorCode, LeaderEpoch, Offset, PartitionIndex};
+use quire_protocol::{ErrorCode, LeaderEpoch, Offset, PartitionIndex, Timestamp};
 
 use crate::error::Error;
 use crate::metadata::TopicMetadata;
@@ -29,6 +29,23 @@ pub enum ConsumeError {
         log_start: Offset,
         /// The high watermark: the first uncommitted offset.
         high_watermark: Offset,
+    },
+    /// The read starts at a time, and retention or a trim has deleted records of that time or later.
+    #[error(
+        "records of partition {partition} of \"{topic}\" since {} were deleted: it begins at offset {log_start}",
+        moment::show(*.from)
+    )]
+    TimeOutOfRange {
+        /// The topic.
+        topic: Arc<str>,
+        /// The partition.
+        partition: PartitionIndex,
+        /// The requested time.
+        from: Timestamp,
+        /// The first offset in the log.
+        log_start: Offset,
+        /// The first remaining record of that time or later, or else the end.
+        next: Offset,
     },
     /// The log differs from what was read: it was truncated, or an unclean election took place.
     #[error(
@@ -110,9 +127,9 @@ impl ConsumeError {
     /// Returns the broker's error code, if a broker responded with one.
     pub fn code(&self) -> Option<ErrorCode> {
         match self {
-            ConsumeError::OffsetOutOfRange { .. } | ConsumeError::Truncated { .. } => {
-                Some(ErrorCode::OffsetOutOfRange)
-            }
+            ConsumeError::OffsetOutOfRange { .. }
+            | ConsumeError::TimeOutOfRange { .. }
+            | ConsumeError::Truncated { .. } => Some(ErrorCode::OffsetOutOfRange),
             ConsumeError::UnknownPartition { .. } => Some(ErrorCode::UnknownPartition),
             ConsumeError::Broker(error) | ConsumeError::TopicDeleted(error) => error.code(),
             _ => None,
@@ -132,6 +149,7 @@ impl ConsumeError {
     pub fn is_fatal(&self) -> bool {
         match self {
             ConsumeError::OffsetOutOfRange { .. }
+            | ConsumeError::TimeOutOfRange { .. }
             | ConsumeError::Truncated { .. }
             | ConsumeError::UnreadableBatch { .. }
             | ConsumeError::TopicDeleted(_) => false,
@@ -145,7 +163,12 @@ impl ConsumeError {
 
     /// Returns whether a reader that continues after this error never gets some records.
     pub(crate) fn skips_records(&self) -> bool {
-        matches!(self, ConsumeError::OffsetOutOfRange { .. } | ConsumeError::UnreadableBatch { .. })
+        matches!(
+            self,
+            ConsumeError::OffsetOutOfRange { .. }
+                | ConsumeError::TimeOutOfRange { .. }
+                | ConsumeError::UnreadableBatch { .. }
+        )
     }
 
     /// Returns advice on what to do.
@@ -161,6 +184,7 @@ impl ConsumeError {
                     format!("The next record will have offset {high_watermark}: start there, or at the end.")
                 }
             },
+            ConsumeError::TimeOutOfRange { .. } => "Start at a later time, or at the beginning.".into(),
             ConsumeError::Truncated { end, .. } => {
                 format!("Consume again from offset {end} on: the records there are new.")
             }

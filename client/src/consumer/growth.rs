@@ -61,8 +61,10 @@ impl TopicGrowth {
         }
         let bound = match options.until {
             None => StopBound::default(),
-            Some(Position::Offset(end)) => StopBound { end: Some(end), time: None },
-            Some(Position::Timestamp(time)) => StopBound { end: None, time: Some(time) },
+            Some(Position::Offset(end)) => StopBound { end: Some(end), ..StopBound::default() },
+            Some(Position::Timestamp(_)) => {
+                StopBound { end: None, times: options.times(), times_end: Some(Offset::ZERO) }
+            }
             Some(Position::Beginning | Position::End | Position::BeforeEnd(_)) => return None,
         };
 
@@ -142,6 +144,7 @@ impl Watcher {
                 start,
                 position: log_start,
                 bound: self.bound,
+                deleted: None,
                 log_start,
                 high_watermark,
             });

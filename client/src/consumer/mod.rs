@@ -26,6 +26,7 @@ mod near;
 mod outage_tests;
 mod record;
 mod recover;
+mod replay_merge;
 #[cfg(test)]
 mod slow_partition_tests;
 mod stats;
@@ -65,6 +66,7 @@ use buffer::{FetchBuffers, FetchStatus, TakeResult};
 use cursor::{Cursor, CursorStep};
 use growth::TopicGrowth;
 use merge::{NextRecordState, TimestampMerge};
+use replay_merge::ReplayMerge;
 
 /// How far a consumer is behind in one partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -112,6 +114,8 @@ pub struct Consumer {
     order: PartitionOrder,
     /// Errors not yet returned, each with its partition's index.
     failures: VecDeque<(usize, ConsumeError)>,
+    /// The errors of partitions whose start was deleted. They precede all records.
+    start_errors: VecDeque<ConsumeError>,
     /// Partitions that may yet give records.
     unfinished: usize,
     /// Set if the consumer also reads partitions that are added later.
@@ -127,6 +131,8 @@ enum PartitionOrder {
     Turns(Option<usize>),
     /// By timestamp. Holds each cursor's next record; with `follow`, idle partitions are not waited for.
     ByTime { merge: TimestampMerge, fronts: Vec<Option<ConsumedRecord>>, follow: bool },
+    /// By the times at which a replay plays the records.
+    Replay(Box<ReplayMerge>),
 }
 
 impl Consumer {
@@ -174,7 +180,7 @@ impl Consumer {
     pub fn positions(&self) -> Vec<(PartitionIndex, Offset)> {
         let fronts = match &self.order {
             PartitionOrder::ByTime { fronts, .. } => fronts.as_slice(),
-            PartitionOrder::Turns(_) => &[],
+            PartitionOrder::Turns(_) | PartitionOrder::Replay(_) => &[],
         };
         let position = |(slot, cursor): (usize, &Cursor)| {
             let front = fronts.get(slot).and_then(Option::as_ref).map(|record| record.offset);
@@ -244,6 +250,7 @@ impl Consumer {
         self.unfinished -= usize::from(cursor.is_finished());
         match &mut self.order {
             PartitionOrder::Turns(current) => *current = current.filter(|current| *current != slot),
+            PartitionOrder::Replay(merge) => merge.on_restart(slot, cursor.is_finished()),
             PartitionOrder::ByTime { merge, fronts, .. } => {
                 fronts[slot] = None;
                 let state =
@@ -413,12 +420,16 @@ impl Stream for Consumer {
             return Poll::Ready(Some(Ok(record)));
         }
 
+        if let Some(error) = consumer.take_start_error() {
+            return Poll::Ready(Some(Err(error)));
+        }
         consumer.start_added_partitions(context);
         let polled = match consumer.order {
             PartitionOrder::Turns(_) => {
                 consumer.poll_round_robin(context).map(|next| next.map(|(_, next)| next))
             }
             PartitionOrder::ByTime { .. } => consumer.poll_by_time(context),
+            PartitionOrder::Replay(_) => consumer.poll_replay(context),
         };
         if polled.is_pending() {
             consumer.time_slice.end();

@@ -68,7 +68,7 @@ impl MockFetcher {
 fn merging_consumer(records: &[usize]) -> Consumer {
     let starts = records.iter().map(|count| (Some(Start::Beginning), Offset(*count as u64)));
     let cursor = |(partition, count): (u32, &usize)| {
-        let bound = StopBound { end: Some(Offset(*count as u64)), time: None };
+        let bound = StopBound { end: Some(Offset(*count as u64)), ..StopBound::default() };
         Cursor::new("t".into(), PartitionIndex(partition), Offset(0), bound)
     };
     let fronts = records.iter().map(|_| None).collect();
@@ -83,6 +83,7 @@ fn merging_consumer(records: &[usize]) -> Consumer {
         buffers,
         order: PartitionOrder::ByTime { merge: TimestampMerge::new(records.len()), fronts, follow: false },
         failures: VecDeque::new(),
+        start_errors: Default::default(),
         unfinished: records.len(),
         growth: None,
         time_slice: Default::default(),

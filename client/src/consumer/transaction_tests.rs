@@ -118,7 +118,12 @@ fn reader_at(offset: u64) -> FrameReader {
 }
 
 fn cursor_at(offset: u64, end: Option<u64>) -> Cursor {
-    Cursor::new("t".into(), PartitionIndex(0), Offset(offset), StopBound { end: end.map(Offset), time: None })
+    Cursor::new(
+        "t".into(),
+        PartitionIndex(0),
+        Offset(offset),
+        StopBound { end: end.map(Offset), ..StopBound::default() },
+    )
 }
 
 fn next_offset(cursor: &mut Cursor) -> Option<u64> {

@@ -337,6 +337,7 @@ mod tests {
         let end = |end| {
             let (offset, log_start) = (Offset(end), Offset(0));
             Ok(FoundOffset {
+                details: Default::default(),
                 partition,
                 offset,
                 timestamp: None,
@@ -369,6 +370,7 @@ mod tests {
             };
             // An open transaction does not make an offset foreign.
             let response = FoundOffset {
+                details: Default::default(),
                 partition,
                 offset,
                 timestamp: None,
@@ -399,6 +401,7 @@ mod tests {
         assert!(resolve_start("g", &topic, unknown, &BTreeMap::new()).is_none(), "it may come");
         // A committed offset takes precedence.
         let response = FoundOffset {
+            details: Default::default(),
             partition,
             offset: log_start,
             timestamp: None,

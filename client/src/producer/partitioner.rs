@@ -4,6 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use quire_protocol::batch::Record;
+use quire_protocol::key_hash::KeyHash;
 
 /// Chooses a record's partition.
 #[derive(Clone, Default)]
@@ -14,6 +15,9 @@ pub enum Partitioner {
     /// or has no leader is avoided while others accept records.
     #[default]
     KeyHash,
+    /// Like [`Partitioner::KeyHash`], with the hash of other clients. [`Client::topic_partitioner`](crate::Client::topic_partitioner)
+    /// finds the one that a topic's producers use.
+    Hash(KeyHash),
     /// One partition after the other, whatever the key.
     RoundRobin,
     /// By a function of the record and the partition count, whose result is taken modulo that count.
@@ -27,6 +31,7 @@ impl fmt::Debug for Partitioner {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Partitioner::KeyHash => "KeyHash",
+            Partitioner::Hash(hash) => return write!(f, "Hash({hash:?})"),
             Partitioner::RoundRobin => "RoundRobin",
             Partitioner::Custom(_) => "Custom",
         })
@@ -51,7 +56,10 @@ impl Partitioner {
             (Partitioner::KeyHash, Some(key)) => {
                 PartitionChoice::Partition(partition_of_key(key, partitions))
             }
-            (Partitioner::KeyHash, None) => PartitionChoice::Sticky,
+            (Partitioner::Hash(hash), Some(key)) => {
+                PartitionChoice::Partition(hash.partition(key, partitions).0)
+            }
+            (Partitioner::KeyHash | Partitioner::Hash(_), None) => PartitionChoice::Sticky,
             (Partitioner::RoundRobin, _) => PartitionChoice::Next,
             (Partitioner::Custom(function), _) => {
                 PartitionChoice::Partition(function(record, partitions) % partitions)
@@ -62,52 +70,12 @@ impl Partitioner {
 
 /// Returns the partition that Kafka's default partitioner gives a key.
 pub(crate) fn partition_of_key(key: &[u8], partitions: u32) -> u32 {
-    (murmur2(key) & 0x7fff_ffff) % partitions
-}
-
-/// Murmur2 with the seed that Kafka uses.
-fn murmur2(bytes: &[u8]) -> u32 {
-    const M: u32 = 0x5bd1_e995;
-    const R: u32 = 24;
-    const SEED: u32 = 0x9747_b28c;
-    let mut hash = SEED ^ bytes.len() as u32;
-    let (words, rest) = bytes.as_chunks::<4>();
-    for word in words {
-        let mut k = u32::from_le_bytes(*word).wrapping_mul(M);
-        k ^= k >> R;
-        hash = hash.wrapping_mul(M) ^ k.wrapping_mul(M);
-    }
-    if !rest.is_empty() {
-        for (index, byte) in rest.iter().enumerate() {
-            hash ^= u32::from(*byte) << (8 * index);
-        }
-        hash = hash.wrapping_mul(M);
-    }
-    hash ^= hash >> 13;
-    hash = hash.wrapping_mul(M);
-    hash ^ (hash >> 15)
+    KeyHash::Murmur2.partition(key, partitions).0
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn hashes_are_those_of_kafkas_clients() {
-        // From Kafka's own test of its murmur2.
-        let cases: [(&str, i32); 7] = [
-            ("21", -973932308),
-            ("foobar", -790332482),
-            ("a-little-bit-long-string", -985981536),
-            ("a-little-bit-longer-string", -1486304829),
-            ("lkjh234lh9fiuh90y23oiuhsafujhadof229phr9h19h89h8", -58897971),
-            ("abc", 479470107),
-            ("", 275646681),
-        ];
-        for (text, expected) in cases {
-            assert_eq!(murmur2(text.as_bytes()) as i32, expected, "{text:?}");
-        }
-    }
 
     #[test]
     fn key_partition_is_in_range_and_stable() {

@@ -21,7 +21,8 @@ const LOOKBACK_OFFSETS: [u64; 4] = [1, 64, 4096, u64::MAX];
 pub struct Extent {
     /// The number of offsets in the range: an upper bound for the number of records.
     pub records_max: u64,
-    /// The timestamp of the first record; `None` if there is none.
+    /// The earliest timestamp among the first records of all partitions; `None` if there is no record. Where timestamps go back within
+    /// a partition, there may be an earlier one.
     pub first: Option<Timestamp>,
     /// The latest timestamp among the last records of all partitions. Where timestamps go back within a partition, there
     /// may be a later one.
@@ -53,6 +54,7 @@ impl ReplayBuilder {
     pub async fn extent(&self) -> Result<Extent, ConsumeError> {
         self.schedule()?;
         let mut consumer = self.sampling_consumer().build().await?;
+        consumer.skip_deleted_starts()?;
         let ranges = consumer.ranges().into_iter().filter(|(_, range)| !range.is_empty()).collect_map();
         let records_max = ranges.values().map(|range| range.end.since(range.start)).sum();
         let first = next_readable(&mut consumer).await?.map(|record| record.timestamp);
@@ -63,21 +65,23 @@ impl ReplayBuilder {
         Ok(Extent { records_max, first, last })
     }
 
-    /// Reads everything at full speed, and computes the duration at the configured speed and `max_gap`.
+    /// Reads everything at full speed, and computes the duration at the configured speed, rate and `max_gap`. Like
+    /// [`ReplayBuilder::extent`], it starts at the first remaining record if earlier ones were deleted.
     ///
     /// # Errors
     /// As [`ReplayBuilder::build`], and if a partition cannot be read to its end.
     pub async fn rehearse(&self) -> Result<Rehearsal, ConsumeError> {
         let mut schedule = self.schedule()?;
-        let mut replay = self.clone().speed(Speed::FlatOut).build().await?;
+        let mut replay = ReplayBuilder { speed: Speed::FlatOut, rate: None, ..self.clone() }.build().await?;
+        replay.player.source_mut().skip_deleted_starts()?;
         let start = Instant::now();
         let mut now = start;
         let mut rehearsal = Rehearsal { records: 0, first: None, last: None, takes: Duration::ZERO };
         while let Some(record) = next_readable(&mut replay).await? {
-            if let Due::At(at) = schedule.due(now, record.timestamp) {
+            if let Due::At(at) = schedule.due(now, replay.play_time()) {
                 now = at;
             }
-            schedule.on_record_returned(now, record.timestamp);
+            schedule.on_record_returned(now, replay.play_time());
             rehearsal.records += 1;
             rehearsal.first.get_or_insert(record.timestamp);
             rehearsal.last = rehearsal.last.max(Some(record.timestamp));

@@ -24,8 +24,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_core::Stream;
+use quire_protocol::batch::Compression;
 use quire_protocol::transaction::IsolationLevel;
-use quire_protocol::{Offset, PartitionIndex, limits};
+use quire_protocol::{Offset, PartitionIndex, Timestamp, limits};
 
 use crate::client::Client;
 use crate::consumer::{ConsumeError, ConsumedRecord, Consumer, ConsumerBuilder};
@@ -41,6 +42,7 @@ pub struct ReplayBuilder {
     consumer: ConsumerBuilder,
     speed: Speed,
     gap_max: Option<Duration>,
+    rate: Option<f64>,
     filter: Filter,
     records_max: u64,
 }
@@ -51,7 +53,8 @@ pub struct ReplayBuilder {
 /// speed. Delays do not accumulate, but a stall of over a second shifts the schedule, so that no burst
 /// follows. Timing is exact to about a millisecond.
 ///
-/// Each partition keeps its order: a record whose timestamp goes back is due at once.
+/// Each partition keeps its order, and no single timestamp holds the replay up. A record that is later than its successor plays with that
+/// successor. A record is due at once if its timestamp goes back, is absent, or is more than a day in the future.
 ///
 /// The stream never passes the log end as of building. A failed partition returns one error; others go on.
 #[derive(Debug)]
@@ -74,6 +77,7 @@ impl ReplayBuilder {
             consumer: ConsumerBuilder::new(client).merge_by_time(true),
             speed: Speed::Recorded,
             gap_max: None,
+            rate: None,
             filter: Filter::default(),
             records_max: u64::MAX,
         }
@@ -101,7 +105,7 @@ impl ReplayBuilder {
     }
 
     /// Where to stop, in every partition: before the record there, and at the latest at the end as it is when the replay
-    /// is built. Default that end.
+    /// is built. Default that end. A time selects records as in [`ConsumerBuilder::until`].
     #[must_use]
     pub fn until(mut self, position: Position) -> ReplayBuilder {
         self.consumer = self.consumer.until(position);
@@ -147,6 +151,13 @@ impl ReplayBuilder {
     #[must_use]
     pub fn max_gap(mut self, gap: Duration) -> ReplayBuilder {
         self.gap_max = Some(gap);
+        self
+    }
+
+    /// Returns at most this many records in a second, at any speed. Default unlimited.
+    #[must_use]
+    pub fn rate(mut self, records_per_second: f64) -> ReplayBuilder {
+        self.rate = Some(records_per_second);
         self
     }
 
@@ -217,19 +228,27 @@ impl ReplayBuilder {
     /// reachable.
     pub async fn build(self) -> Result<Replay, ConsumeError> {
         let schedule = self.schedule()?;
-        let consumer = self.consumer.build().await?;
+        let mut consumer = self.consumer;
+        consumer.options.is_replay = true;
+        let consumer = consumer.build().await?;
         let ranges = consumer.ranges();
         let records_max = extent::count_offsets(&ranges).min(self.records_max);
         Ok(Replay {
-            player: Player::new(consumer, schedule, self.filter, self.records_max),
+            player: Player::new(consumer, schedule, self.filter, self.records_max)
+                .with_play_times(|consumer, _| consumer.played().clock),
             ranges,
             records_max,
         })
     }
 
     fn schedule(&self) -> Result<Schedule, ConsumeError> {
-        Schedule::new(self.speed, self.gap_max)
-            .map_err(|error| ConsumeError::InvalidSettings(error.to_string()))
+        if let Some(rate) = self.rate.filter(|rate| !(rate.is_finite() && *rate > 0.0)) {
+            return Err(ConsumeError::InvalidSettings(format!(
+                "a replay cannot return {rate} records a second"
+            )));
+        }
+        let schedule = Schedule::new(self.speed, self.gap_max);
+        Ok(schedule.map_err(|error| ConsumeError::InvalidSettings(error.to_string()))?.with_rate(self.rate))
     }
 
     /// Returns a builder for a consumer with minimal memory, to read a few records.
@@ -254,6 +273,22 @@ impl Replay {
         self.player.source_mut().recover(error)
     }
 
+    /// As [`Consumer::take_start_error`].
+    pub fn take_start_error(&mut self) -> Option<ConsumeError> {
+        self.player.source_mut().take_start_error()
+    }
+
+    /// Returns the time in the recording at which the last returned record was due. It never goes back, and is [`Timestamp::NONE`]
+    /// before the first record with a plausible timestamp. Call it before the next record is awaited.
+    pub fn play_time(&self) -> Timestamp {
+        self.player.source().played().clock
+    }
+
+    /// Returns the compression of the batch that had the last returned record. Call it before the next record is awaited.
+    pub fn compression(&self) -> Compression {
+        self.player.source().played().compression
+    }
+
     /// Returns a handle that pauses, resumes, steps and changes the speed from any task.
     pub fn control(&self) -> ReplayControl {
         self.player.control()
@@ -264,7 +299,7 @@ impl Replay {
         &self.ranges
     }
 
-    /// Returns an upper bound for the number of records; filters, compaction and transactions may leave fewer.
+    /// Returns an upper bound for the number of records; filters, records of other times, compaction and transactions may leave fewer.
     pub fn records_max(&self) -> u64 {
         self.records_max
     }

@@ -23,6 +23,8 @@ pub(super) type RecordResult = Result<ConsumedRecord, ConsumeError>;
 #[derive(Debug)]
 pub(super) struct Player<S> {
     source: S,
+    /// Returns the play time of the record that the source has returned last.
+    play_time: fn(&S, &ConsumedRecord) -> Timestamp,
     filter: Filter,
     shared: Arc<SharedState>,
     /// The record for which the filter's predicate runs. `Shared` keeps the player `Sync`.
@@ -76,6 +78,7 @@ impl<S> Player<S> {
         let state = State { schedule, next: None, handed_out: 0, read: 0, player: None };
         Player {
             source,
+            play_time: |_, record| record.timestamp,
             filter,
             shared: Arc::new(SharedState { state: Mutex::new(state) }),
             candidate: None,
@@ -83,6 +86,11 @@ impl<S> Player<S> {
             sleep: None,
             records_left: records_max,
         }
+    }
+
+    /// Plays records at other times than their timestamps.
+    pub(super) fn with_play_times(self, play_time: fn(&S, &ConsumedRecord) -> Timestamp) -> Player<S> {
+        Player { play_time, ..self }
     }
 
     pub(super) fn control(&self) -> ReplayControl {
@@ -131,13 +139,13 @@ impl<S> Player<S> {
 }
 
 impl<S: Stream<Item = RecordResult> + Unpin> Player<S> {
-    /// Reads the next matching record, and returns its timestamp.
+    /// Reads the next matching record, and returns its play time.
     fn poll_next_wanted(
         &mut self,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Timestamp, ConsumeError>>> {
         if let Some(record) = &self.next {
-            return Poll::Ready(Some(Ok(record.timestamp)));
+            return Poll::Ready(Some(Ok((self.play_time)(&self.source, record))));
         }
         for _ in 0..SKIPS_PER_POLL_MAX {
             let (record, is_wanted) = match ready!(self.poll_next_filtered(context)) {
@@ -148,7 +156,7 @@ impl<S: Stream<Item = RecordResult> + Unpin> Player<S> {
             let mut state = lock(&self.shared.state);
             state.read += 1;
             if is_wanted {
-                let timestamp = record.timestamp;
+                let timestamp = (self.play_time)(&self.source, &record);
                 state.next = Some(timestamp);
                 drop(state);
                 self.next = Some(record);

@@ -13,6 +13,8 @@ use quire_protocol::Timestamp;
 
 /// A shorter stall of the broker or the application is caught up; a longer one shifts the schedule.
 pub(super) const LATENESS_MAX: Duration = Duration::from_secs(1);
+/// A limited rate catches up only with the delay of a timer, so that no burst follows a stall.
+const RATE_CATCH_UP_MAX: Duration = Duration::from_millis(10);
 /// Caps every wait, so that instants cannot overflow.
 const WAIT_MAX: Duration = Duration::from_secs(100 * 365 * 86_400);
 
@@ -59,7 +61,11 @@ pub(super) struct Schedule {
     factor: Option<f64>,
     /// The longest wait between records, in wall time.
     gap_max: Option<Duration>,
-    /// `None` before the first record.
+    /// The shortest average time between two records.
+    interval: Option<Duration>,
+    /// When that interval allows the next record.
+    next_slot: Option<Instant>,
+    /// `None` before the first record that has a time.
     anchor: Option<TimeAnchor>,
     state: PlayState,
 }
@@ -92,7 +98,21 @@ impl Schedule {
     /// # Errors
     /// If the speed is invalid.
     pub(super) fn new(speed: Speed, gap_max: Option<Duration>) -> Result<Schedule, InvalidSpeed> {
-        Ok(Schedule { speed, factor: speed.factor()?, gap_max, anchor: None, state: PlayState::Running })
+        Ok(Schedule {
+            speed,
+            factor: speed.factor()?,
+            gap_max,
+            interval: None,
+            next_slot: None,
+            anchor: None,
+            state: PlayState::Running,
+        })
+    }
+
+    /// Limits the records in a second.
+    pub(super) fn with_rate(self, records_per_second: Option<f64>) -> Schedule {
+        let interval = |rate: f64| Duration::try_from_secs_f64(1.0 / rate).unwrap_or(WAIT_MAX).min(WAIT_MAX);
+        Schedule { interval: records_per_second.map(interval), ..self }
     }
 
     pub(super) fn speed(&self) -> Speed {
@@ -108,8 +128,8 @@ impl Schedule {
         match self.state {
             PlayState::Paused { steps: 0, .. } => Due::Held,
             PlayState::Paused { .. } => Due::Now,
-            PlayState::Running => match self.due_at(timestamp) {
-                Some((at, _)) if at > now => Due::At(at),
+            PlayState::Running => match self.due_at(timestamp).map(|(at, _)| at).max(self.next_slot) {
+                Some(at) if at > now => Due::At(at),
                 _ => Due::Now,
             },
         }
@@ -122,6 +142,14 @@ impl Schedule {
         if let PlayState::Paused { steps, .. } = &mut self.state {
             *steps = steps.saturating_sub(1);
         }
+        if let Some(interval) = self.interval {
+            let oldest = now.checked_sub(RATE_CATCH_UP_MAX).unwrap_or(now);
+            self.next_slot = Some(self.next_slot.map_or(now, |slot| slot.clamp(oldest, now)) + interval);
+        }
+        if self.anchor.is_none() && timestamp == Timestamp::NONE {
+            return;
+        }
+
         let last = self.anchor.map_or(timestamp, |anchor| anchor.last.max(timestamp));
         let at_once = TimeAnchor { recorded_ms: last.0 as f64, played_at: now, last, last_due: now };
         self.anchor = Some(match (self.anchor, due) {
@@ -432,5 +460,17 @@ mod tests {
                 }
             }
         }
+    }
+
+    #[test]
+    fn a_rate_spaces_records_and_sends_no_burst_after_a_stall() {
+        let mut schedule = Schedule::new(Speed::FlatOut, None).expect("valid").with_rate(Some(10.0));
+        let start = Instant::now();
+        schedule.on_record_returned(start, Timestamp(0));
+        assert_eq!(schedule.due(start, Timestamp(0)), Due::At(start + Duration::from_millis(100)));
+
+        let late = start + Duration::from_secs(5);
+        schedule.on_record_returned(late, Timestamp(0));
+        assert_eq!(schedule.due(late, Timestamp(0)), Due::At(late + Duration::from_millis(90)));
     }
 }

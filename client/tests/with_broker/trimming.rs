@@ -21,11 +21,11 @@ async fn assert_starts_at_3(client: &Client) {
         let records = read_to_end(consumer().from(from).build().await.expect("it is built")).await;
         assert_eq!(record_values(&records).concat(), expected, "{from:?}");
     }
-    let deleted = consumer().from(Position::Offset(Offset(2))).build().await.map(drop);
-    assert!(
-        matches!(deleted, Err(ConsumeError::OffsetOutOfRange { log_start: Offset(3), .. })),
-        "{deleted:?}"
-    );
+    let mut behind = consumer().from(Position::Offset(Offset(2))).build().await.expect("it is built");
+    let deleted = behind.next().await.expect("an item").expect_err("its start is deleted");
+    assert!(matches!(deleted, ConsumeError::OffsetOutOfRange { log_start: Offset(3), .. }), "{deleted:?}");
+    behind.recover(deleted).expect("it continues");
+    assert_eq!(record_values(&read_to_end(behind).await).concat(), "345");
     let replay = client.replay().topic("t").speed(Speed::FlatOut);
     assert_eq!(replay.rehearse().await.expect("it is read").records, 3);
 

@@ -70,6 +70,8 @@ pub struct BatchHeader {
     pub base_timestamp: Timestamp,
     /// The largest record timestamp.
     pub max_timestamp: Timestamp,
+    /// The smallest record timestamp, once [`validate`](super::validate) has read the records. The stored header lacks it.
+    pub min_timestamp: Option<Timestamp>,
     /// The producer's id, -1 if it is not idempotent.
     pub producer_id: i64,
     /// The producer's epoch, -1 if it is not idempotent.
@@ -180,6 +182,7 @@ impl BatchHeader {
             last_offset_delta,
             base_timestamp: Timestamp(i64_at(header, BASE_TIMESTAMP_AT)),
             max_timestamp: Timestamp(i64_at(header, MAX_TIMESTAMP_AT)),
+            min_timestamp: None,
             producer_id: i64_at(header, PRODUCER_ID_AT),
             producer_epoch: i16::from_be_bytes(bytes_at(header, 51)),
             base_sequence: i32_at(header, 53),

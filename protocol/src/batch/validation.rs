@@ -6,6 +6,8 @@
 //! - The records of an uncompressed batch get the offset deltas 0, 1, 2 and so on. Kafka stores any, and its
 //!   consumers then see offsets twice.
 
+use std::ops::RangeInclusive;
+
 use bytes::BytesMut;
 
 use crate::ids::Timestamp;
@@ -21,6 +23,38 @@ pub struct RecordRules {
     pub needs_keys: bool,
     /// Most bytes that the records may decompress to. It bounds the time of the check.
     pub decompressed_bytes_max: usize,
+    /// The timestamps that records may have. A record without a timestamp always passes.
+    pub timestamps: TimestampLimits,
+}
+
+/// The earliest and the latest timestamp that a topic accepts at the moment.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct TimestampLimits {
+    /// By `message.timestamp.before.max.ms`.
+    pub earliest: Timestamp,
+    /// By `message.timestamp.after.max.ms`.
+    pub latest: Timestamp,
+}
+
+impl TimestampLimits {
+    /// Accepts every timestamp.
+    pub const NONE: TimestampLimits =
+        TimestampLimits { earliest: Timestamp(i64::MIN), latest: Timestamp(i64::MAX) };
+
+    fn accepted(self) -> RangeInclusive<i64> {
+        self.earliest.0..=self.latest.0
+    }
+
+    fn describe_excess(self, timestamp: Timestamp) -> String {
+        let (side, limit, setting) = match timestamp > self.latest {
+            true => ("after", self.latest, "message.timestamp.after.max.ms"),
+            false => ("before", self.earliest, "message.timestamp.before.max.ms"),
+        };
+        format!(
+            "a record's timestamp {} is {side} {}, the limit of the topic's {setting}; timestamps are milliseconds since 1970",
+            timestamp.0, limit.0
+        )
+    }
 }
 
 /// Why a produced batch's records are rejected.
@@ -37,6 +71,14 @@ pub enum ValidationError {
         "a compacted topic takes no record without a key; give each record a key, or change cleanup.policy"
     )]
     Keyless(Vec<u32>),
+    /// Records have a timestamp outside the topic's limits.
+    #[error("{message}")]
+    Timestamps {
+        /// The indexes of the first [`limits::RECORD_ERRORS_MAX`] of them.
+        records: Vec<u32>,
+        /// Describes the first of them.
+        message: String,
+    },
 }
 
 impl ValidationError {
@@ -61,18 +103,33 @@ pub fn validate(
         decoder::check_lz4_frame(body).map_err(RecordsError::from)?;
     }
     let (mut latest, mut is_consecutive, mut keyless) = (i64::MIN, true, Vec::new());
+    let mut earliest = i64::MAX;
+    let mut mistimed = Vec::new();
     let base_timestamp = header.base_timestamp;
     let len = raw::each_record::<true>(header, body, rules.decompressed_bytes_max, |index, record| {
         if record.bytes.len() > limits::DECOMPRESSION_BUFFER_BYTES_MAX {
             return Err("it is too large");
         }
-        latest = latest.max(base_timestamp.0.wrapping_add(record.timestamp_delta));
+        let timestamp = base_timestamp.0.wrapping_add(record.timestamp_delta);
+        latest = latest.max(timestamp);
+        earliest = earliest.min(timestamp);
+        let is_accepted = rules.timestamps.accepted().contains(&timestamp) || timestamp == Timestamp::NONE.0;
+        if !is_accepted && mistimed.len() < limits::RECORD_ERRORS_MAX {
+            mistimed.push((index, Timestamp(timestamp)));
+        }
         is_consecutive &= record.offset_delta == i64::from(index);
         if rules.needs_keys && record.key.is_none() && keyless.len() < limits::RECORD_ERRORS_MAX {
             keyless.push(index);
         }
         record.each_header::<true>(|_, _| {})
     })?;
+    if let Some((_, first)) = mistimed.first() {
+        let message = rules.timestamps.describe_excess(*first);
+        return Err(ValidationError::Timestamps {
+            records: mistimed.iter().map(|(index, _)| *index).collect(),
+            message,
+        });
+    }
     if !keyless.is_empty() {
         return Err(ValidationError::Keyless(keyless));
     }
@@ -90,6 +147,7 @@ pub fn validate(
         header::rewrite(batch, &new);
         *header = BatchHeader::parse(batch).expect("only its length, max timestamp and CRC changed");
     }
+    header.min_timestamp = Some(Timestamp(earliest));
     Ok(len)
 }
 

@@ -10,6 +10,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::CollectBTree;
+use crate::batch::TimestampLimits;
+use crate::ids::Timestamp;
 use crate::limits;
 use crate::nearest::nearest;
 use crate::quantity::{self, Unit};
@@ -27,6 +29,12 @@ pub const DELETION_PROTECTION_DOC: &str =
     "true: the topic refuses deletion, trims, and settings that would delete its records.";
 /// The setting that gives Kafka's `acks=1` its meaning in Kafka. Without it, such batches are acknowledged as with `acks=all`.
 pub const LEADER_ACKS: &str = "leader.acks.enable";
+/// The setting that limits how far a record's timestamp may be ahead of the broker's clock.
+pub const TIMESTAMP_AFTER_MAX: &str = "message.timestamp.after.max.ms";
+/// The setting that limits how far a record's timestamp may be behind the broker's clock.
+pub const TIMESTAMP_BEFORE_MAX: &str = "message.timestamp.before.max.ms";
+/// The default of [`TIMESTAMP_AFTER_MAX`], as in Kafka 4.
+const TIMESTAMP_AFTER_MS_DEFAULT: i64 = 3_600_000;
 /// The replicas whose broker's leader throttle applies while they lead.
 pub const THROTTLED_LEADERS: &str = "leader.replication.throttled.replicas";
 /// The replicas whose broker's follower throttle applies while they catch up.
@@ -210,6 +218,17 @@ pub fn in_plain_numbers(settings: BTreeMap<String, String>) -> BTreeMap<String, 
         (name, number.unwrap_or(value))
     };
     settings.into_iter().map(plain).collect_map()
+}
+
+/// Returns the timestamps that a topic with these noted settings accepts at the time `now`.
+pub fn timestamp_limits(noted: &BTreeMap<String, String>, now: Timestamp) -> TimestampLimits {
+    let millis = |name| noted.get(name).and_then(|value| value.parse::<i64>().ok());
+    let after = millis(TIMESTAMP_AFTER_MAX).unwrap_or(TIMESTAMP_AFTER_MS_DEFAULT);
+    let before = millis(TIMESTAMP_BEFORE_MAX).filter(|before| *before < i64::MAX);
+    TimestampLimits {
+        earliest: Timestamp(before.map_or(i64::MIN, |before| now.0.saturating_sub(before))),
+        latest: Timestamp(now.0.saturating_add(after)),
+    }
 }
 
 impl TopicConfig {

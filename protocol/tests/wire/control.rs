@@ -50,7 +50,7 @@ fn any_request() -> impl Strategy<Value = Request> {
     ];
     let position = (any::<u32>(), at).prop_map(|(partition, at)| PartitionPosition {
         partition,
-        position: Some(Position { at: Some(at) }),
+        position: Some(Position { at: Some(at), ..Default::default() }),
     });
     let offsets =
         (any::<[u8; 16]>(), proptest::collection::vec(position, 0..20)).prop_map(|(id, partitions)| {
@@ -138,7 +138,7 @@ fn the_largest_topic_is_listed_in_one_request() {
     let partitions = (0..limits::TOPIC_PARTITIONS_MAX)
         .map(|partition| PartitionPosition {
             partition,
-            position: Some(Position { at: Some(At::Timestamp(i64::MIN)) }),
+            position: Some(Position { at: Some(At::Timestamp(i64::MIN)), ..Default::default() }),
         })
         .collect();
     let list =

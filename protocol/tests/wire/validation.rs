@@ -7,6 +7,7 @@ use bytes::BytesMut;
 use lz4_flex::frame::{BlockMode, FrameEncoder, FrameInfo};
 use proptest::collection::vec;
 use proptest::prelude::*;
+use quire_protocol::batch::TimestampLimits;
 use quire_protocol::batch::{
     self, BatchBuilder, BatchHeader, Compactable, Compression, Record, RecordRules, RecordView, Records,
     RecordsError, ValidationError,
@@ -18,8 +19,11 @@ use crate::batches::{
 };
 
 const MIB: usize = 1024 * 1024;
-const RULES: RecordRules =
-    RecordRules { needs_keys: false, decompressed_bytes_max: limits::BATCH_DECOMPRESSED_BYTES_MAX };
+const RULES: RecordRules = RecordRules {
+    needs_keys: false,
+    decompressed_bytes_max: limits::BATCH_DECOMPRESSED_BYTES_MAX,
+    timestamps: TimestampLimits::NONE,
+};
 /// A record's attributes, timestamp delta and offset delta.
 const PREFIX: &[u8] = &[0, 0, 0];
 /// The key `k`, the value `v`.

@@ -21,6 +21,7 @@ pub mod local;
 pub mod mirror;
 pub mod offset_list;
 pub mod output;
+pub mod partitioner;
 pub mod position;
 pub mod printable;
 pub mod private;

@@ -97,6 +97,15 @@ fn suggest_keyword(text: &str) -> Option<&'static str> {
     ["beginning", "end"].into_iter().find(|word| strsim::damerau_levenshtein(word, text) <= word.len() / 3)
 }
 
+/// Returns the timestamps that a read between these positions returns. Only a read that ends at a time leaves records out.
+pub fn time_range(from: Position, until: Position) -> quire_client::TimeRange {
+    let time = |position| if let Position::Timestamp(time) = position { Some(time) } else { None };
+    match time(until) {
+        Some(until) => quire_client::TimeRange { from: time(from), until: Some(until) },
+        None => quire_client::TimeRange::default(),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

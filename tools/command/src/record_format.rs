@@ -210,11 +210,9 @@ fn write_headers<W: Write>(
 /// # Errors
 /// Those of `out`.
 pub fn write_json(record: &RecordView<'_>, parse_json: bool, out: &mut impl Write) -> io::Result<()> {
-    let compact;
     let parsed = match record.value {
         Some(value) if parse_json && record.decoded.is_none_or(|decoded| decoded.value.json().is_none()) => {
-            compact = replace_line_breaks(value);
-            serde_json::from_slice::<&RawValue>(&compact).ok().filter(|json| round_trips(json.get()))
+            serde_json::from_slice::<&RawValue>(value).ok().filter(|json| round_trips(json.get(), value))
         }
         _ => None,
     };
@@ -238,14 +236,10 @@ pub fn write_json(record: &RecordView<'_>, parse_json: bool, out: &mut impl Writ
     out.write_all(b"\n")
 }
 
-/// Whether this JSON survives `quire produce`, which reads `null` as a tombstone and unquotes strings.
-fn round_trips(json: &str) -> bool {
-    json != "null" && !json.starts_with('"')
-}
-
-/// Replaces line breaks with spaces. In JSON they can only occur between tokens.
-fn replace_line_breaks(json: &[u8]) -> Vec<u8> {
-    json.iter().map(|byte| if matches!(byte, b'\n' | b'\r') { b' ' } else { *byte }).collect()
+/// Whether `quire produce` makes the bytes `value` of this JSON in a line. It reads `null` as a tombstone, and unquotes strings. A line
+/// can keep neither line breaks nor the white space around a value.
+fn round_trips(json: &str, value: &[u8]) -> bool {
+    json.len() == value.len() && json != "null" && !json.starts_with('"') && !json.contains(['\n', '\r'])
 }
 
 #[derive(Serialize)]

@@ -55,6 +55,16 @@
     if (target.matches("[data-copy]")) void copyTextBefore(target);
   });
 
+  // A download contains what the search form says now, also if the form has not been submitted.
+  for (const type of ["click", "auxclick", "contextmenu"]) {
+    document.addEventListener(type, ({ target }) => {
+      const form = document.querySelector("form.record-search");
+      if (!(target instanceof HTMLAnchorElement && target.matches("[data-download]") && form instanceof HTMLFormElement)) return;
+      const values = [...new FormData(form)].filter(([, value]) => value !== "");
+      target.search = String(new URLSearchParams(/** @type {string[][]} */ (values)));
+    });
+  }
+
   // An element with `data-key` is focused or clicked by that key.
   document.addEventListener("keydown", (event) => {
     const isTyping = event.target instanceof Element && event.target.matches("input, textarea, select");

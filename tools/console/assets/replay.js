@@ -11,7 +11,23 @@
   });
 
   const form = document.getElementById("pace");
-  if (!(form instanceof HTMLFormElement)) return;
+  const windowForm = document.querySelector("form.window");
+  if (!(form instanceof HTMLFormElement && windowForm instanceof HTMLFormElement)) return;
+  const windowFields = ["from", "length"].map((name) => /** @type {HTMLInputElement} */ (windowForm.elements.namedItem(name)));
+
+  // A copy and a playback use the window that is typed, also if it has not been submitted.
+  document.addEventListener("htmx:configRequest", (event) => {
+    if (!(event.target instanceof Element) || !event.target.matches("main form.change")) return;
+    const { parameters } = /** @type {CustomEvent<{ parameters: Record<string, string> }>} */ (event).detail;
+    for (const { name, value } of windowFields) parameters[name] = value;
+  });
+  form.addEventListener("click", (event) => {
+    const isEdited = windowFields.some((input) => input.value !== input.defaultValue);
+    if (!isEdited || isPlaying() || !(event.target instanceof Element) || !event.target.closest("[data-pause]")) return;
+    event.stopPropagation();
+    windowForm.requestSubmit();
+  });
+
   const field = (/** @type {string} */ name) => /** @type {HTMLInputElement} */ (form.elements.namedItem(name));
   const isPlaying = () => !["paused", "ended"].includes(document.body.dataset.stream ?? "");
   let timer = 0;

@@ -17,13 +17,14 @@
   const RETRY_MS = 1500;
   const LABELS = { connecting: "", live: "Live", paused: "Paused", ended: "Connected", lost: "Disconnected" };
   const CONNECTION_ONLY = `${document.documentElement.dataset.root}connection`;
+  const QUERY = new URLSearchParams(location.search);
 
   class PausableSource {
     /** @type {EventSource | null} */
     #source = null;
     /** @type {[string, EventListener][]} */
     #listeners = [];
-    #cursor = new URLSearchParams(location.search).get("cursor") ?? "";
+    #cursor = QUERY.get("cursor") ?? /** @type {string | undefined} */ (history.state?.tailStart) ?? "";
     #timer = 0;
     #address;
     /** @type {Purpose} */
@@ -124,6 +125,8 @@
     #listen(source, name, listener) {
       source.addEventListener(name, (event) => {
         if (event.lastEventId && event.lastEventId !== this.#cursor) {
+          // The history entry keeps the start of a tail, so that Back shows its records again.
+          if (!this.#cursor && QUERY.get("tail") === "true") history.replaceState({ tailStart: event.lastEventId }, "");
           this.#cursor = event.lastEventId;
           document.dispatchEvent(new CustomEvent("console:cursor", { detail: this.#cursor }));
         }

@@ -18,10 +18,14 @@ impl<T: DeserializeOwned, S: Sync> FromRequestParts<S> for Params<T> {
     }
 }
 
+/// The fields that name a topic. No such name has white space, but a pasted one often ends with some.
+const NAME_FIELDS: [&str; 3] = ["topic", "into", "name"];
+
 /// Parses `name=value&…` without its empty values.
 pub fn parse<T: DeserializeOwned>(encoded: &str) -> Result<T, Failure> {
     let has_value = |pair: &&str| pair.split_once('=').is_some_and(|(_, value)| !value.is_empty());
-    let pairs: Vec<_> = encoded.split('&').filter(has_value).collect();
+    let trimmed: Vec<_> = encoded.split('&').map(trim_name).collect();
+    let pairs: Vec<_> = trimmed.iter().map(String::as_str).filter(has_value).collect();
     serde_urlencoded::from_str(&pairs.join("&")).map_err(|error| {
         let message = error.to_string();
         // serde does not name the field of an invalid value. That field fails in the same way when it stands alone.
@@ -33,6 +37,15 @@ pub fn parse<T: DeserializeOwned>(encoded: &str) -> Result<T, Failure> {
             (None, None) => Failure::usage(message),
         }
     })
+}
+
+fn trim_name(pair: &str) -> String {
+    match serde_urlencoded::from_str::<Vec<(String, String)>>(pair).as_deref() {
+        Ok([(field, value)]) if NAME_FIELDS.contains(&field.as_str()) && value.trim() != value => {
+            serde_urlencoded::to_string([(field, value.trim())]).expect("a pair of texts")
+        }
+        _ => pair.to_owned(),
+    }
 }
 
 #[cfg(test)]
@@ -49,6 +62,7 @@ mod tests {
     fn empty_values_are_absent_and_errors_name_the_field() {
         let parsed = |encoded| parse::<Form>(encoded).map_err(|failure| failure.to_string());
         assert_eq!(parsed("name=a=&partition="), Ok(Form { name: "a=".into(), partition: None }));
+        assert_eq!(parsed("name=+orders%09%C2%A0"), Ok(Form { name: "orders".into(), partition: None }));
         assert_eq!(parsed("name=&partition=1"), Err("error: the field \"name\" is empty".into()));
         assert_eq!(
             parsed("name=a&partition=x"),

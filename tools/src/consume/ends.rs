@@ -102,6 +102,16 @@ async fn count_held(client: &Client, topic: &str, range: &ReadRange) -> Result<u
         _ if oldest.is_empty() => Ok(0),
         None | Some(Position::End) => Ok(oldest.len()),
         Some(Position::Offset(until)) => Ok(oldest.values().filter(|first| **first < until).count()),
+        Some(Position::Timestamp(_)) => {
+            let partitions = Vec::from_iter(oldest.keys().copied());
+            let ranges = admin
+                .list_time_range(topic, partitions, range.times(), IsolationLevel::ReadUncommitted)
+                .await?;
+            Ok(ranges
+                .iter()
+                .filter(|found| !found.offsets.is_empty() && oldest[&found.partition] < found.offsets.end)
+                .count())
+        }
         Some(until) => {
             let at: Vec<_> = oldest.keys().map(|partition| (*partition, until)).collect();
             let ends = admin.list_offsets_with(topic, at, IsolationLevel::ReadUncommitted).await?;

@@ -55,6 +55,7 @@ pub(crate) const RECORDS_PER_STOP_CHECK: u64 = 256;
 Positions: beginning, end, an offset (18422), -100 (the last hundred records of each partition),
 a time (2013-06-13T08:00Z; UTC unless it says otherwise), a date (2013-06-13), an age (2h).
 A list of offsets (0=711,1=698) reads only those partitions.
+Two times select exactly the records with timestamps between them, also those that arrived late.
 
 --format: %t topic, %p partition, %o offset, %T timestamp (ms), %k key, %s value, %h headers, %% percent;
 \\n \\t \\r \\0 \\\\. --json: one object a line with topic, partition, offset, timestamp (ms), key, value, headers
@@ -80,7 +81,7 @@ pub struct ConsumeArgs {
     /// Kafka's spelling of the default, --from beginning
     #[arg(long = "from-beginning", hide = true, conflicts_with = "from")]
     _from_beginning: bool,
-    /// Where to stop in each partition, before the record there
+    /// Where to stop in each partition, before the record there; a time selects all older records
     #[arg(long, value_name = "POSITION", allow_hyphen_values = true)]
     until: Option<PositionOrOffsets>,
     /// Only these partitions: 3, or 0-99; may be repeated, or listed with commas
@@ -259,7 +260,8 @@ async fn start_consumer(
         true => consumer.retry_timeout(FOLLOW_RETRY_TIMEOUT),
         false => consumer.until(range.until.unwrap_or(Position::End)),
     };
-    consumer.build().await
+    let mut consumer = consumer.build().await?;
+    consumer.take_start_error().map_or(Ok(consumer), Err)
 }
 
 /// Resolves the start position. Offset 0 means the log start; if that is later, prints a notice.
@@ -309,6 +311,9 @@ pub(crate) fn consume_failure(command: &str, topic: &str, error: ConsumeError) -
             Failure::from(error).replace_hints(format!(
                 "older records were deleted: --from beginning reads what there is; partition {partition} begins at {log_start}"
             ))
+        }
+        ConsumeError::TimeOutOfRange { .. } => {
+            Failure::from(error).replace_hints("--from beginning reads what there is, or choose a later time")
         }
         other => other.into(),
     }

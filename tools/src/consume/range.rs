@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quire_client::{Offset, PartitionIndex, Position};
+use quire_client::{Offset, PartitionIndex, Position, TimeRange};
 use quire_command::failure::Failure;
 use quire_command::flags::PartitionRange;
 use quire_command::offset_list::PositionOrOffsets;
-use quire_command::position::{PositionArg, reject_reversed};
+use quire_command::position::{PositionArg, reject_reversed, time_range};
 use quire_protocol::CollectBTree;
 
 #[derive(Debug)]
@@ -56,5 +56,10 @@ impl ReadRange {
             reject_reversed(PositionArg(from), until.map(PositionArg))?;
         }
         Ok(range)
+    }
+
+    /// Returns the timestamps of the selected records.
+    pub(crate) fn times(&self) -> TimeRange {
+        time_range(self.from, self.until.unwrap_or(Position::End))
     }
 }

@@ -46,7 +46,7 @@ pub struct ExportArgs {
     /// Where to start in each partition
     #[arg(long, value_name = "POSITION", default_value = "beginning", allow_hyphen_values = true)]
     from: PositionArg,
-    /// Where to stop in each partition, before the record there
+    /// Where to stop in each partition, before the record there; a time selects all older records
     #[arg(long, value_name = "POSITION", default_value = "end", allow_hyphen_values = true)]
     until: PositionArg,
     /// Only these partitions: 3, or 0-99; may be repeated, or listed with commas

@@ -1,5 +1,6 @@
 //! Reads records from a log's files and writes them as `quire consume` does.
 
+use std::collections::VecDeque;
 use std::io::{self, Write};
 use std::ops::Range;
 
@@ -9,6 +10,7 @@ use quire_client::{ConsumeError, Position};
 use quire_command::advice;
 use quire_command::failure::{Exit, Failure};
 use quire_command::output::{self, Palette, counted, thousands};
+use quire_command::position::time_range;
 use quire_command::record_format::RecordView;
 use quire_protocol::batch::{BatchHeader, Records, RecordsError};
 use quire_protocol::frame::FrameHeader;
@@ -129,7 +131,13 @@ impl LogRecords<'_> {
             }
             position => resolve(position)?,
         };
-        Ok(start.max(only_archived.start)..resolve(wanted.end)?.min(only_archived.end))
+        // A late record of the range can be anywhere in the archive.
+        let end = if matches!(wanted.end, Position::Timestamp(_)) {
+            only_archived.end
+        } else {
+            resolve(wanted.end)?
+        };
+        Ok(start.max(only_archived.start)..end.min(only_archived.end))
     }
 
     fn write_range(
@@ -137,7 +145,9 @@ impl LogRecords<'_> {
         wanted: Range<Position>,
         writer: &mut RecordWriter,
     ) -> Result<ReadOutcome, ReadError> {
-        let range = self.resolve_range(wanted.start, wanted.end)?;
+        let times = time_range(wanted.start, wanted.end);
+        let range =
+            self.resolve_range(wanted.start, if times.until.is_some() { Position::End } else { wanted.end })?;
         let (mut outcomes, mut undecided) = (None, 0);
         let read = self.read(&mut |header, batch| {
             if header.base_offset >= range.end || header.last_offset() < range.start {
@@ -169,7 +179,7 @@ impl LogRecords<'_> {
                         return writer.skipped.count_or_fail(self.malformed_batch_error(header, &error));
                     }
                 };
-                if record.offset < range.start {
+                if record.offset < range.start || !times.contains(record.timestamp) {
                     continue;
                 }
                 writer.write_view(&RecordView {
@@ -227,6 +237,8 @@ impl LogRecords<'_> {
             _ => (None, found),
         });
         let (start, mut read) = (self.start_offset()?, None);
+        let count_back = |position| if let Position::BeforeEnd(records) = position { records } else { 0 };
+        let mut newest = NewestOffsets::new(count_back(from).max(count_back(until)));
         if !is_known(from) || !(is_known(until) || until == Position::End) {
             read = Some(self.read(&mut |header, batch| {
                 for (time, found) in &mut times {
@@ -234,6 +246,7 @@ impl LogRecords<'_> {
                         *found = first_at_time(header, batch, start, time);
                     }
                 }
+                newest.add(header, batch);
                 Ok(())
             })?);
         }
@@ -242,7 +255,7 @@ impl LogRecords<'_> {
             Position::Beginning => start,
             Position::End => end,
             Position::Offset(offset) => offset,
-            Position::BeforeEnd(records) => Offset(end.0.saturating_sub(records)),
+            Position::BeforeEnd(records) => newest.before_end(records, end),
             Position::Timestamp(_) => found.unwrap_or(end),
         };
         Ok(offset(from, times[0].1).max(start)..offset(until, times[1].1))
@@ -309,6 +322,36 @@ impl LogRecords<'_> {
             ));
         }
         report.is_intact()
+    }
+}
+
+/// The offsets of a log's last records. Compaction and markers leave gaps, so a position before the end is not a difference.
+struct NewestOffsets {
+    records_max: u64,
+    offsets: VecDeque<Offset>,
+}
+
+impl NewestOffsets {
+    fn new(records_max: u64) -> NewestOffsets {
+        NewestOffsets { records_max, offsets: VecDeque::new() }
+    }
+
+    fn add(&mut self, header: &BatchHeader, batch: &Bytes) {
+        if self.records_max == 0 {
+            return;
+        }
+        match header.is_whole() {
+            true => self.offsets.extend((header.base_offset.0..=header.last_offset().0).map(Offset)),
+            false => self.offsets.extend(
+                Records::open(header, batch).into_iter().flatten().flatten().map(|record| record.offset),
+            ),
+        }
+        self.offsets.drain(..(self.offsets.len() as u64).saturating_sub(self.records_max) as usize);
+    }
+
+    fn before_end(&self, records: u64, end: Offset) -> Offset {
+        let index = (self.offsets.len() as u64).checked_sub(records);
+        index.map_or(Offset::ZERO, |index| self.offsets.get(index as usize).copied().unwrap_or(end))
     }
 }
 

@@ -1,7 +1,9 @@
 //! `quire produce --if-offset` and `--if-key-offset`: sends the whole input as one conditional batch.
 
 use clap::Args;
-use quire_client::{Condition, Offset, PartitionIndex, Record, RecordMetadata, SendError, SendIfError};
+use quire_client::{
+    Client, Condition, Offset, PartitionIndex, Record, RecordMetadata, SendError, SendIfError,
+};
 use quire_command::failure::{Exit, Failure};
 use quire_command::output;
 use quire_protocol::limits;
@@ -92,8 +94,8 @@ impl ConditionArgs {
 
 impl ProduceRun<'_> {
     /// Reads the whole input, appends it under the condition, and prints the outcome.
-    pub(super) async fn send_conditionally(mut self) -> Result<Exit, Failure> {
-        let outcome = self.send_as_one_batch().await;
+    pub(super) async fn send_conditionally(mut self, client: &Client) -> Result<Exit, Failure> {
+        let outcome = self.send_as_one_batch(client).await;
         if let Some(trace) = self.trace.take() {
             trace.end(outcome.is_err()).await;
         }
@@ -102,10 +104,14 @@ impl ProduceRun<'_> {
         Ok(Exit::Done)
     }
 
-    async fn send_as_one_batch(&mut self) -> Result<(), Failure> {
+    async fn send_as_one_batch(&mut self, client: &Client) -> Result<(), Failure> {
         let (args, records) = (self.args, self.read_whole_input().await?);
         let count = records.len() as u64;
-        let condition = args.condition.to_condition(args.partition.map(PartitionIndex), &records)?;
+        let partition = match (args.partition, &records[0].key) {
+            (None, Some(key)) => self.placement.for_condition(client, &args.topic, key).await?,
+            (partition, _) => partition.map(PartitionIndex),
+        };
+        let condition = args.condition.to_condition(partition, &records)?;
         match self.producer.send_if(&args.topic, records, condition).await {
             Ok(last) => {
                 for before_last in 0..count {

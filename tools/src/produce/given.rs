@@ -19,6 +19,10 @@ pub(super) struct RecordDefaults {
 }
 
 impl RecordDefaults {
+    pub(super) fn has_key(&self) -> bool {
+        self.key.is_some()
+    }
+
     /// Adds the headers, and the key if the record has none.
     pub(super) fn apply(&self, mut input: InputRecord) -> InputRecord {
         let record = &mut input.record;

@@ -7,6 +7,7 @@
 mod conditional;
 mod encoding;
 mod given;
+mod placement;
 mod trace;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -30,6 +31,7 @@ use quire_command::failure::{Exit, Failure};
 use quire_command::flags::{JsonArg, path_parser};
 use quire_command::input_kind::Invocation;
 use quire_command::output::{self, Align, Palette, Table, counted, thousands};
+use quire_command::partitioner::HashArg;
 use quire_command::progress::Progress;
 use quire_command::schema::SchemaArgs;
 use quire_command::signals::StopSignals;
@@ -45,6 +47,7 @@ use crate::record_input::{CsvArgs, CsvInput, InputError, InputRecord, LineFormat
 use conditional::ConditionArgs;
 use encoding::RecordEncoder;
 use given::RecordDefaults;
+use placement::KeyPlacement;
 use trace::Trace;
 
 /// The longest time from enqueueing a record to its acknowledgement.
@@ -101,9 +104,12 @@ pub struct ProduceArgs {
     /// Begin at this line of the input; a run that fails prints the line to resume at
     #[arg(long, value_name = "LINE", default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
     from_line: u64,
-    /// Write to this partition [default: chosen by key, as Kafka's Java client does]
+    /// Write to this partition [default: chosen by key]
     #[arg(short, long, value_name = "N")]
     partition: Option<u32>,
+    /// How a key's partition is chosen [default: as the topic's newest keys are placed, or else murmur2]
+    #[arg(long, value_enum, value_name = "NAME", conflicts_with_all = ["partition", "keep_partitions"])]
+    partitioner: Option<HashArg>,
     /// Write each line of ndjson to the partition in its field "partition"
     #[arg(long, conflicts_with_all = ["partition", "if_offset", "if_key_offset"])]
     keep_partitions: bool,
@@ -239,9 +245,11 @@ async fn produce(
         output::note("one record a line; Ctrl-D ends");
     }
     let producer = client.producer().compression(args.compression.into()).delivery_timeout(DELIVERY_TIMEOUT);
-    let mut run = ProduceRun::start(args, format, encoder, producer)?;
+    let placement = KeyPlacement::find(client, args).await?;
+    let mut run =
+        ProduceRun::start(args, format, encoder, producer.partitioner(placement.partitioner()), placement)?;
     if args.condition.is_given() {
-        return run.send_conditionally().await;
+        return run.send_conditionally(client).await;
     }
     // Handle signals only now, so that Ctrl-C kills the process while it waits for the broker or first input.
     let mut stop = StopSignals::listen()?;
@@ -305,6 +313,10 @@ async fn check_topic(client: &Client, args: &ProduceArgs) -> Result<(), Failure>
 enum StopReason {
     BadInput(InputError),
     NotDelivered(DeliveryFailure),
+    /// The line has a key, and the topic's partitioner is unknown.
+    UnknownPartition {
+        line: u64,
+    },
     Interrupted,
 }
 
@@ -348,6 +360,7 @@ impl DeliveryFailure {
 struct ProduceRun<'a> {
     args: &'a ProduceArgs,
     producer: Producer,
+    placement: KeyPlacement,
     trace: Option<Trace>,
     records: mpsc::Receiver<Result<BufferedRecord, InputError>>,
     outstanding: VecDeque<(u64, Delivery)>,
@@ -372,6 +385,7 @@ impl<'a> ProduceRun<'a> {
         format: InputFormat,
         encoder: RecordEncoder,
         mut producer: ProducerBuilder,
+        placement: KeyPlacement,
     ) -> Result<ProduceRun<'a>, Failure> {
         let (records, progress, stored_bytes_read) = match args.command_line_value() {
             Some(value) => {
@@ -407,6 +421,7 @@ impl<'a> ProduceRun<'a> {
         Ok(ProduceRun {
             args,
             producer: producer.build(),
+            placement,
             enqueued: 0,
             records,
             trace: args.trace.then(|| Trace::start(&args.topic)),
@@ -454,6 +469,9 @@ impl<'a> ProduceRun<'a> {
     async fn enqueue(&mut self, read: BufferedRecord) -> Result<(), StopReason> {
         let partition = self.args.partition.or(read.input.partition);
         let (line, record) = self.complete_record(read);
+        if record.key.is_some() && self.placement.is_unknown() {
+            return Err(StopReason::UnknownPartition { line });
+        }
         let topic = &self.args.topic;
         let enqueued = match partition {
             Some(partition) => self.producer.enqueue_to(topic, PartitionIndex(partition), record).await,
@@ -708,6 +726,7 @@ impl ResumePoint {
                 }
                 (line, failure)
             }
+            StopReason::UnknownPartition { line } => (line, placement::unknown_failure(&args.topic)),
             StopReason::Interrupted => return Failure::failed("interrupted"),
         };
         if line == 1 && self.acknowledged == 0 && skipping.is_empty() {

@@ -407,12 +407,12 @@ fn parse_native_ndjson(line: &[u8], encoded: &[RecordPart]) -> Result<Record, Li
             remedy: Remedy::Through("to leave such records out", "jq -c 'select(.transaction | not)'"),
         });
     }
-    // A dump has -1 for a record without a timestamp.
-    let timestamp = fields
-        .timestamp
-        .filter(|raw| raw.get() != "-1" || fields.offset.is_none())
-        .map(|raw| parse_timestamp(raw.get()))
-        .transpose()?;
+    // A dump has -1 for a record without a timestamp, and keeps any other negative one that a producer has sent.
+    let timestamp = match fields.timestamp.map(|raw| (raw.get(), raw.get().parse::<i64>())) {
+        Some((_, Ok(-1))) if fields.offset.is_some() => None,
+        Some((_, Ok(millis @ ..0))) if fields.offset.is_some() => Some(Timestamp(millis)),
+        given => given.map(|(json, _)| parse_timestamp(json)).transpose()?,
+    };
     let [key, value] = [(RecordPart::Key, fields.key_decoded), (RecordPart::Value, fields.value_decoded)]
         .map(|(part, json)| {
             json.filter(|_| encoded.contains(&part)).map(|json| Bytes::from(json.get().to_owned()))
@@ -499,6 +499,10 @@ struct NdjsonFields<'a> {
     value_decoded: Option<&'a RawValue>,
     #[serde(rename = "value_schema_id", alias = "value_error", default)]
     _value_schema: serde::de::IgnoredAny,
+    #[serde(rename = "key_warning", default)]
+    _key_warning: serde::de::IgnoredAny,
+    #[serde(rename = "value_warning", default)]
+    _value_warning: serde::de::IgnoredAny,
     /// The console's downloads mark aborted and held-back records with it.
     #[serde(borrow)]
     transaction: Option<&'a RawValue>,

@@ -7,11 +7,11 @@
 //! ```
 
 mod continuation;
-mod copied;
 pub mod keyboard;
 mod origin_summary;
 pub mod status;
 
+use std::collections::BTreeMap;
 use std::io::{self, IsTerminal, Write};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -20,8 +20,8 @@ use clap::Args;
 use futures_util::FutureExt;
 use quire_admin::question;
 use quire_client::{
-    Client, ConsumedRecord, DeadLetter, Extent, Position, Replay, ReplayBuilder, ReplayControl, SendError,
-    Speed,
+    Client, Compression, ConsumedRecord, DeadLetter, Extent, Offset, PartitionIndex, Position, Replay,
+    ReplayBuilder, ReplayControl, SendError, Speed, TimeRange, Timestamp,
 };
 use quire_command::access_preview;
 use quire_command::choice::ClusterChoice;
@@ -32,21 +32,24 @@ use quire_command::offset_list::PositionOrOffsets;
 use quire_command::output::{self, counted};
 use quire_command::record::filter::FilterArgs;
 use quire_command::record_format::Template;
+use quire_command::replay::continuation::{Between, Continuation};
+use quire_command::replay::copied::{CopiedRecords, SearchStart};
 use quire_command::replay::copy::{self, Copy, CopyPartitioner};
 use quire_command::replay::dry_run::DryRun;
+use quire_command::replay::span;
 use quire_command::replay::speed::{parse_speed, speed_factor};
 use quire_command::replay::to_origin::OriginSender;
 use quire_command::schema::SchemaArgs;
 use quire_command::signals::StopSignals;
 use quire_command::time::{self, parse_duration};
+use quire_protocol::CollectBTree;
 use serde::Serialize;
 
 use crate::consume::{
     self, HeldPartitions, OutputFormat, RECORDS_PER_STOP_CHECK, ReadRange, RecordSelection, RecordWriter,
 };
 
-use continuation::Continuation;
-use copied::{CopiedRecords, SearchStart};
+use continuation::RemainingReplay;
 use keyboard::{Key, Keyboard};
 use status::{DRAW_INTERVAL, ReplayBounds, Status};
 
@@ -62,9 +65,9 @@ the others at their distance from it, divided by the speed. It ends at the end a
 On a terminal: space pauses and goes on, n or the right arrow steps to the next record, + and - change the speed, q stops.
 If the output is piped into another command, that one gets the keys.
 
---into produces the records again, with their keys, values and headers; --partitioner chooses their partitions. Their timestamps are
-those of the replay; quire.replay.timestamp (ms), .topic, .partition and .offset are headers that say where they come from.
-If it is stopped or fails, it prints the command that continues.
+--into produces the records again, with their keys, values, headers and compression. Their timestamps are those of the replay,
+unless --keep-timestamps is given; quire.replay.timestamp (ms), .topic, .partition and .offset are headers that say where they
+come from. If it is stopped or fails, it prints the command that continues.
 
 --to-origin sends the dead letters of a worker pool or share group back to the partition that they came from, as they were there,
 and flat out unless --speed is given. Every group of that topic gets them again. They also stay in the dead-letter topic, so
@@ -89,9 +92,12 @@ pub struct ReplayArgs {
     /// Kafka's spelling of the default, --from beginning
     #[arg(long = "from-beginning", hide = true, conflicts_with = "from")]
     _from_beginning: bool,
-    /// Where to stop in each partition, before the record there [default: the end at the start]
+    /// Where to stop in each partition, before the record there; a time selects all older records [default: the end at the start]
     #[arg(long, value_name = "POSITION", allow_hyphen_values = true)]
     until: Option<PositionOrOffsets>,
+    /// With lists of offsets in --from and --until: only records with timestamps in this range, e.g. 2013-06-13..2013-06-14
+    #[arg(long, value_name = "TIME..TIME", requires = "until")]
+    between: Option<Between>,
     /// Only these partitions: 3, or 0-99; may be repeated, or listed with commas
     #[arg(short, long, value_name = "N", value_delimiter = ',')]
     partition: Vec<PartitionRange>,
@@ -104,6 +110,9 @@ pub struct ReplayArgs {
     /// Without pauses, as fast as it can be read and written
     #[arg(long, conflicts_with = "speed")]
     flat_out: bool,
+    /// At most so many records a second; without --speed, there are no other pauses
+    #[arg(long, value_name = "N", allow_hyphen_values = true, value_parser = parse_rate)]
+    rate: Option<f64>,
     /// Wait no longer than this for the next record: 5s, 500ms, 2m
     #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     max_gap: Option<Duration>,
@@ -130,12 +139,18 @@ pub struct ReplayArgs {
     /// The profile of the cluster that has that topic [default: the same cluster]
     #[arg(long, value_name = "NAME", requires = "into")]
     into_profile: Option<String>,
-    /// With --into: how partitions are chosen; use the partitioner of that topic's producers [default: murmur2]
+    /// With --into: how partitions are chosen [default: as that topic's keys are placed, or else the source's]
     #[arg(long, value_enum, value_name = "NAME", requires = "into", conflicts_with_all = ["to_origin", "format", "parse_json"])]
     partitioner: Option<CopyPartitioner>,
     /// With --into: skip records that are already copied; search that topic from these offsets or this time, e.g. 0=711,1=698 or 2h
     #[arg(long, value_name = "START", requires = "into", conflicts_with_all = ["to_origin", "format", "parse_json"])]
     skip_copied: Option<SearchStart>,
+    /// With --skip-copied and a compacted topic: also skip the keys that others have written since then
+    #[arg(long, requires = "skip_copied")]
+    keep_newer_keys: bool,
+    /// With --into: give the copies the timestamps of their originals
+    #[arg(long, requires = "into", conflicts_with_all = ["to_origin", "format", "parse_json"])]
+    keep_timestamps: bool,
     /// Only say how many records over what time it would be
     #[arg(long)]
     dry_run: bool,
@@ -155,7 +170,24 @@ pub struct ReplayArgs {
     schema: SchemaArgs,
 }
 
+fn parse_rate(text: &str) -> Result<f64, &'static str> {
+    let rate = quire_protocol::quantity::number(text.trim().trim_end_matches("/s"));
+    rate.filter(|rate| rate.is_finite() && *rate > 0.0)
+        .ok_or("write the records in a second, a number above 0: 500, or 0.5")
+}
+
 impl ReplayArgs {
+    fn range(&self) -> Result<ReadRange, Failure> {
+        let range = ReadRange::new(&self.from, self.until.as_ref(), &self.partition)?;
+        let Some(Between(times)) = self.between else { return Ok(range) };
+        if range.start_offsets.is_empty() || range.end_offsets.is_empty() {
+            return Err(Failure::usage("--between needs lists of offsets in --from and --until")
+                .hint("for a range of time, give its two times as --from and --until"));
+        }
+        let from = times.from.map_or(Position::Beginning, Position::Timestamp);
+        Ok(ReadRange { from, until: times.until.map(Position::Timestamp), ..range })
+    }
+
     pub(crate) fn has_two_clusters(&self) -> bool {
         self.into_profile.is_some()
     }
@@ -163,11 +195,16 @@ impl ReplayArgs {
     fn speed(&self) -> Speed {
         match self.speed {
             _ if self.flat_out => Speed::FlatOut,
-            _ if self.to_origin && self.dry_run => Speed::FlatOut,
+            _ if self.is_checking_letters() => Speed::FlatOut,
             Some(factor) => Speed::Times(factor),
-            None if self.to_origin => Speed::FlatOut,
+            None if self.to_origin || self.rate.is_some() => Speed::FlatOut,
             None => Speed::Recorded,
         }
+    }
+
+    /// A dry run of `--to-origin` reads every letter, without pauses.
+    fn is_checking_letters(&self) -> bool {
+        self.to_origin && self.dry_run
     }
 
     /// Returns whether a filter is set.
@@ -209,6 +246,9 @@ impl ReplayArgs {
         }
         if let Some(gap) = self.max_gap {
             replay = replay.max_gap(gap);
+        }
+        if let Some(rate) = self.rate.filter(|_| !self.is_checking_letters()) {
+            replay = replay.rate(rate);
         }
         if let Some(count) = self.count {
             replay = replay.records_max(count);
@@ -262,7 +302,7 @@ pub async fn run(
     args: &ReplayArgs,
     command_line: fn() -> clap::Command,
 ) -> Result<Exit, Failure> {
-    let range = ReadRange::new(&args.from, args.until.as_ref(), &args.partition)?;
+    let range = args.range()?;
     let selection = args.selection(choice).await?;
     let mut continuation = None;
     let outcome = connect::with_client(choice, async |client| match &args.into_profile {
@@ -298,7 +338,7 @@ async fn replay(
     args: &ReplayArgs,
     range: &ReadRange,
     selection: &Arc<RecordSelection>,
-    continuation: &mut Option<Continuation>,
+    continuation: &mut Option<RemainingReplay>,
 ) -> Result<Exit, Failure> {
     let explain = |error| consume::consume_failure("replay", &args.topic, error);
     // `--skip-copied` continues a copy, or returns the records that an undeletion has set aside.
@@ -313,8 +353,9 @@ async fn replay(
     }
     let producing = match &args.into {
         Some(into) => {
-            let copy = Copy::start(other, into).await?.with_partitioner(args.partitioner.unwrap_or_default());
-            Some(Sink::Copy(Box::new(copy)))
+            let copy =
+                Copy::start(other, into).await?.partitioned(client, &args.topic, args.partitioner).await?;
+            Some(Sink::Copy(Box::new(copy.keeping_timestamps(args.keep_timestamps))))
         }
         None => args.to_origin.then(|| {
             Sink::Origin(Box::new(
@@ -329,15 +370,8 @@ async fn replay(
         HeldPartitions::find(client, &args.topic, range, consume::isolation_level(args.uncommitted)).await;
     held.note();
     if args.dry_run && !args.to_origin {
-        if let (Some(Sink::Copy(copy)), Some(CopyPartitioner::Keep)) = (&producing, args.partitioner) {
-            let replay = builder.clone().build().await.map_err(explain)?;
-            replay.ranges().iter().try_for_each(|(partition, _)| copy.check_source_partition(*partition))?;
-        }
-        // Offsets do not show the effect of a filter, `--max-gap` or `--count`.
-        let dry_run = match args.is_filtered() || args.max_gap.is_some() || args.count.is_some() {
-            true => DryRun::exact(&args.topic, args.speed(), &builder.rehearse().await.map_err(explain)?),
-            false => DryRun::estimated(&args.topic, args.speed(), &builder.extent().await.map_err(explain)?),
-        };
+        let (replay, _) = open(&builder, args, producing.as_ref()).await?;
+        let dry_run = dry_run(client, args, range, &builder, replay).await.map_err(explain)?;
         let printed =
             if args.json { output::print_json(&dry_run) } else { output::print(&dry_run.summary()) };
         return printed.map(|()| Exit::Done);
@@ -347,10 +381,7 @@ async fn replay(
         false => Extent { records_max: 0, first: None, last: None },
     };
     let copied = args.copied_records(other).await?;
-    let mut replay = builder.build().await.map_err(explain)?;
-    if let Some(Sink::Copy(copy)) = &producing {
-        replay.ranges().iter().try_for_each(|(partition, _)| copy.check_source_partition(*partition))?;
-    }
+    let (mut replay, lacks_deleted) = open(&builder, args, producing.as_ref()).await?;
     if args.into.as_ref() == Some(&args.topic) && client.cluster_id() == other.cluster_id() {
         output::note(&copy::describe_copy_into_itself(&args.topic, replay.records_max()));
     }
@@ -368,9 +399,80 @@ async fn replay(
     if let Sink::Copy(copy) = &run.sink
         && (!has_read_all || copy.records_after_gap() > 0)
     {
-        *continuation = Continuation::after(copy, &run.copied, replay.ranges(), args.count);
+        let count = args.count.map(|count| count - copy.progress().records);
+        let rest = Continuation::after(copy, &run.copied, replay.ranges(), range.times());
+        *continuation = rest.filter(|_| count != Some(0)).map(|rest| RemainingReplay { rest, count });
     }
-    outcome.map(|exit| run.skipped.exit_code(exit))
+    outcome.map(|exit| {
+        run.skipped.exit_code(if lacks_deleted && exit == Exit::Done { Exit::Failed } else { exit })
+    })
+}
+
+/// Starts the replay, and returns whether it lacks deleted records. Only a copy that continues at offsets goes on without those, because
+/// no other start would be right for it.
+async fn open(
+    builder: &ReplayBuilder,
+    args: &ReplayArgs,
+    sink: Option<&Sink>,
+) -> Result<(Replay, bool), Failure> {
+    let explain = |error| consume::consume_failure("replay", &args.topic, error);
+    let mut replay = builder.clone().build().await.map_err(explain)?;
+    if let Some(Sink::Copy(copy)) = sink {
+        replay.ranges().iter().try_for_each(|(partition, _)| copy.check_source_partition(*partition))?;
+    }
+
+    let mut lacks_deleted = false;
+    while let Some(error) = replay.take_start_error() {
+        if args.into.is_none() || args.from.offsets().is_none() {
+            return Err(explain(error));
+        }
+        output::note(&format!(
+            "warning: {error}\n  the deleted records cannot be copied; going on with the others"
+        ));
+        replay.recover(error).map_err(explain)?;
+        lacks_deleted = true;
+    }
+    Ok((replay, lacks_deleted))
+}
+
+/// Estimates from the ends of the partitions, or reads every record if those do not show the result.
+async fn dry_run<'a>(
+    client: &Client,
+    args: &'a ReplayArgs,
+    range: &ReadRange,
+    builder: &ReplayBuilder,
+    replay: Replay,
+) -> Result<DryRun<'a>, quire_client::ConsumeError> {
+    let partitions = Vec::from_iter(replay.ranges().iter().map(|(partition, _)| *partition));
+    drop(replay);
+
+    // Offsets do not show the effect of a filter, `--max-gap`, `--rate` or `--count`.
+    if !args.is_filtered() && args.max_gap.is_none() && args.rate.is_none() && args.count.is_none() {
+        let extent = builder.extent().await?;
+        let Some(ends) = extent.first.zip(extent.last).map(|(first, last)| [first, last]) else {
+            return Ok(DryRun::estimated(&args.topic, args.speed(), &extent));
+        };
+        // Records outside a range of offsets say nothing about it.
+        let is_by_time = range.start_offsets.is_empty() && range.end_offsets.is_empty();
+        let from = match range.from {
+            Position::Timestamp(from) if is_by_time => Some(from),
+            Position::Beginning if is_by_time => None,
+            _ => Some(ends[0]),
+        };
+        let until = match range.until {
+            Some(Position::Timestamp(until)) => Some(until),
+            None | Some(Position::End) if is_by_time => None,
+            _ => Some(ends[1]),
+        };
+        let isolation = consume::isolation_level(args.uncommitted);
+        let widened =
+            span::widen(client, &args.topic, &partitions, TimeRange { from, until }, isolation, ends).await?;
+        let is_plausible = ends.iter().all(|end| (Timestamp(0)..=time::now()).contains(end));
+        if is_plausible && span::is_unchanged(ends, widened) {
+            return Ok(DryRun::estimated(&args.topic, args.speed(), &extent));
+        }
+    }
+    Ok(DryRun::exact(&args.topic, args.speed(), args.rate, &builder.rehearse().await?))
 }
 
 enum Sink {
@@ -393,6 +495,9 @@ struct ReplayRun<'a> {
     skipped: consume::SkippedBatches,
     held: HeldPartitions,
     copied: CopiedRecords,
+    /// For a range that ends at a time: the offset after each partition's last record, to notice records of later times in between.
+    next_offsets: Option<BTreeMap<PartitionIndex, Offset>>,
+    has_passed_later_records: bool,
 }
 
 /// An event that occurs while waiting for the next record.
@@ -428,6 +533,7 @@ impl<'a> ReplayRun<'a> {
         let status = Status::new(bounds, keyboard.is_some(), shares_terminal, has_partial_lines);
         let sink = producing.unwrap_or_else(|| Sink::Output(RecordWriter::new(form)));
         let control = replay.control();
+        let ends_at_time = args.range()?.times().until.is_some();
         let started = Instant::now();
         Ok(ReplayRun {
             args,
@@ -443,6 +549,10 @@ impl<'a> ReplayRun<'a> {
             skipped: consume::SkippedBatches::default(),
             held,
             copied,
+            next_offsets: (args.to_origin && ends_at_time).then(|| {
+                replay.ranges().iter().map(|(partition, range)| (*partition, range.start)).collect_map()
+            }),
+            has_passed_later_records: false,
         })
     }
 
@@ -467,7 +577,7 @@ impl<'a> ReplayRun<'a> {
             let Some(record) = next else { return Ok(StopReason::End) };
             match record {
                 Ok(record) => {
-                    if let Some(ending) = self.emit_record(record).await? {
+                    if let Some(ending) = self.emit_record(record, replay.compression()).await? {
                         return Ok(ending);
                     }
                 }
@@ -539,7 +649,11 @@ impl<'a> ReplayRun<'a> {
     }
 
     /// Sends the record to the sink, waiting for room if necessary.
-    async fn emit_record(&mut self, record: ConsumedRecord) -> Result<Option<StopReason>, Failure> {
+    async fn emit_record(
+        &mut self,
+        record: ConsumedRecord,
+        compression: Compression,
+    ) -> Result<Option<StopReason>, Failure> {
         if self.selection.has_filter() && self.selection.was_registry_unavailable() {
             return Err(Failure::failed(
                 "the schema registry is unavailable, so the filter cannot check records",
@@ -548,6 +662,10 @@ impl<'a> ReplayRun<'a> {
                 "the replay stopped before offset {} of partition {}",
                 record.offset, record.partition
             )));
+        }
+        if let Some(next_offsets) = &mut self.next_offsets {
+            let expected = next_offsets.insert(record.partition, Offset(record.offset.0 + 1));
+            self.has_passed_later_records |= expected != Some(record.offset);
         }
         let timestamp = record.timestamp.0;
         match &mut self.sink {
@@ -560,6 +678,13 @@ impl<'a> ReplayRun<'a> {
                 };
                 writer.write(&record, &decoded)?;
             }
+            Sink::Copy(copy) if self.args.keep_newer_keys && self.copied.has_newer_value(&record) => {
+                tokio::select! {
+                    biased;
+                    skipped = copy.skip_outdated(&record) => skipped?,
+                    () = self.stop.stop() => return Ok(Some(StopReason::Interrupted)),
+                }
+            }
             Sink::Copy(copy) if self.copied.should_skip(&record) => tokio::select! {
                 biased;
                 skipped = copy.skip(&record) => skipped?,
@@ -567,7 +692,7 @@ impl<'a> ReplayRun<'a> {
             },
             Sink::Copy(copy) => tokio::select! {
                 biased;
-                enqueued = copy.enqueue(record) => enqueued?,
+                enqueued = copy.enqueue(record, compression) => enqueued?,
                 () = self.stop.stop() => return Ok(Some(StopReason::Interrupted)),
             },
             Sink::Origin(sender) => tokio::select! {
@@ -625,7 +750,8 @@ impl<'a> ReplayRun<'a> {
                 };
                 let has_read_all = self.args.from.position() == Some(Position::Beginning)
                     && !self.args.is_filtered()
-                    && self.skipped.is_empty();
+                    && self.skipped.is_empty()
+                    && !self.has_passed_later_records;
                 let sources = sender.next_offsets(has_read_all);
                 let printed = origin_summary::print(sender, &sources, self.args, how);
                 let exit = exit_code(ending?);
@@ -752,6 +878,8 @@ mod tests {
             ("replay t -s 0.5×", Speed::Times(0.5)),
             ("replay t --speed 0,5", Speed::Times(0.5)),
             ("replay t --flat-out", Speed::FlatOut),
+            ("replay t --rate 100", Speed::FlatOut),
+            ("replay t --rate 100 --speed 2", Speed::Times(2.0)),
             ("replay t --to-origin", Speed::FlatOut),
             ("replay t --to-origin --speed 2", Speed::Times(2.0)),
             ("replay t --to-origin --speed 2 --dry-run", Speed::FlatOut),
@@ -769,6 +897,8 @@ mod tests {
             "replay t --speed inf",
             "replay t --speed fast",
             "replay t --speed 2 --flat-out",
+            "replay t --rate 0",
+            "replay t --keep-timestamps",
             "replay t --max-gap 5",
             "replay t --max-gap -5s",
             "replay t --header carrier",

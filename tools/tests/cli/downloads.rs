@@ -8,7 +8,11 @@ use crate::support::{Dev, Home, TRANSACTION_TIMEOUT, path, text, words};
 
 /// Returns the body of a complete download of topic `t`.
 fn download(browser: &Browser, address: &str) -> String {
-    let response = read_all(browser.send("GET", &format!("/topics/t/download/{address}"), ""));
+    download_from(browser, "t", address)
+}
+
+pub fn download_from(browser: &Browser, topic: &str, address: &str) -> String {
+    let response = read_all(browser.send("GET", &format!("/topics/{topic}/download/{address}"), ""));
     let (_, mut chunks) = response.split_once("\r\n\r\n").expect("a body");
     let mut body = String::new();
     loop {

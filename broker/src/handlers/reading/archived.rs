@@ -70,7 +70,7 @@ pub(crate) async fn count_back(
         let start = block.offsets().start.max(back.log_start);
         back.budget = back.budget.saturating_sub(block.memory_bytes().max(BLOCK_COST_MIN));
         let frames = visible_frames(&block, start..back.end, isolation);
-        back.pass(start, frames.iter().map(StoredFrame::offsets).collect());
+        back.pass(start, frames.iter().flat_map(StoredFrame::record_spans).collect());
     }
     Ok(back)
 }

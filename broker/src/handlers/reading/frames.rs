@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use quire_protocol::Offset;
-use quire_protocol::batch::BatchHeader;
+use quire_protocol::batch::{BatchHeader, Records};
 use quire_protocol::frame::{self, FrameHeader};
 use quire_storage::Slice;
 
@@ -19,6 +19,18 @@ pub(crate) struct StoredFrame {
 impl StoredFrame {
     pub(crate) fn offsets(&self) -> Range<Offset> {
         self.header.base_offset..self.header.next_offset()
+    }
+
+    /// Returns the offsets that have a record, in ascending order. All offsets of a malformed batch count.
+    pub(crate) fn record_spans(&self) -> Vec<Range<Offset>> {
+        let of_records = || {
+            let records = Records::open(&self.batch_header, &self.batch()).ok()?;
+            records
+                .map(|record| record.ok().map(|record| record.offset..Offset(record.offset.0 + 1)))
+                .collect()
+        };
+        let compacted = if self.batch_header.is_whole() { None } else { of_records() };
+        compacted.unwrap_or_else(|| vec![self.offsets()])
     }
 
     pub(crate) fn batch(&self) -> Bytes {

@@ -1,4 +1,4 @@
-//! Lookups in a transactional log that consider only the records that a consumer receives. Markers take offsets, and a lookup
+//! Lookups that consider only the records that a consumer receives. Markers take offsets, compaction leaves gaps, and a lookup
 //! by index alone may end at an aborted record. All functions block on the disk.
 
 use std::ops::Range;
@@ -42,7 +42,7 @@ impl CountBack {
         CountBack { log_start: offsets.start, end: offsets.end, count, budget: limits::COUNT_BACK_BYTES_MAX }
     }
 
-    /// Returns the result, or else the log start. Each offset that was not read counts as a record, also within a compacted batch.
+    /// Returns the result, or else the log start. Each offset that was not read counts as a record.
     pub(crate) fn offset(self) -> Offset {
         Offset(self.end.0.saturating_sub(self.count)).max(self.log_start)
     }
@@ -52,7 +52,7 @@ impl CountBack {
         self.count > 0 && self.budget > 0 && self.offset() > self.log_start
     }
 
-    /// Moves back to `start` at most. `spans` are the offsets of the visible frames on the way, in ascending order.
+    /// Moves back to `start` at most. `spans` are the offsets of the visible records on the way, in ascending order.
     pub(crate) fn pass(&mut self, start: Offset, spans: Vec<Range<Offset>>) {
         for span in spans.into_iter().rev() {
             let end = span.end.min(self.end);
@@ -129,7 +129,7 @@ impl VisibleLog {
         Ok(None)
     }
 
-    /// Returns the offsets of the visible frames that cover `offsets`; `None` if reading them exceeds the budget (bytes).
+    /// Returns the offsets of the visible records in the frames that cover `offsets`; `None` if reading them exceeds the budget (bytes).
     fn visible_spans(
         &self,
         offsets: Range<Offset>,
@@ -141,7 +141,7 @@ impl VisibleLog {
         {
             let Some(left) = budget.checked_sub(bytes) else { return Ok(None) };
             *budget = left;
-            spans.extend(frames.iter().map(StoredFrame::offsets));
+            spans.extend(frames.iter().flat_map(StoredFrame::record_spans));
         }
         Ok(Some(spans))
     }

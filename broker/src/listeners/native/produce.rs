@@ -191,7 +191,12 @@ impl BatchReceiver<'_> {
             }
             let batch = self.receive(recv, first).await?;
             // The native protocol allows records without a key in a compacted topic.
-            for batch in self.validator.validate(vec![UnvalidatedBatch { batch, needs_keys: false }]).await? {
+            let batch = UnvalidatedBatch {
+                batch,
+                needs_keys: false,
+                timestamps: self.appender.partition.timestamp_limits(),
+            };
+            for batch in self.validator.validate(vec![batch]).await? {
                 let batch = batch.map_err(RequestError::from)?;
                 self.appender.join_transaction(&batch.header).await?;
                 let trace = self.appender.start_trace(&batch);

@@ -34,6 +34,7 @@ use crate::shared::SharedLog;
 use crate::small_file::{self, ReplaceError};
 use crate::suspicion::Suspicion;
 use crate::synced_end;
+use crate::timestamps;
 use crate::transactions::TransactionSnapshot;
 use crate::unwritten;
 
@@ -248,6 +249,8 @@ pub(crate) struct CheckpointWork {
     pub(crate) producers: Option<ProducerSnapshot>,
     pub(crate) transactions: Option<Box<TransactionSnapshot>>,
     pub(crate) removals: Option<Removals>,
+    /// The body of the file `timestamps`, if it has changed.
+    pub(crate) timestamps: Option<Vec<u8>>,
 }
 
 #[derive(Debug)]
@@ -728,6 +731,10 @@ impl JobContext {
         }
         if let Some(producers) = &work.producers {
             producers.store(disk, dir).map_err(Failure::of("writing what is known of the producers"))?;
+        }
+        if let Some(body) = &work.timestamps {
+            timestamps::store(disk, dir, body)
+                .map_err(Failure::of("writing the bounds of the timestamps"))?;
         }
         work.epochs.store(disk, dir).map_err(Failure::of("writing the leader epochs"))?;
         work.checkpoint.store(disk, dir).map_err(Failure::of("writing a checkpoint"))?;

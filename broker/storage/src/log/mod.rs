@@ -49,6 +49,7 @@ use crate::recovery::{
 use crate::segment::Segment;
 use crate::shared::SharedLog;
 use crate::suspicion::Suspicion;
+use crate::timestamps;
 
 use compacting::CompactionState;
 use journaling::Journaling;
@@ -174,6 +175,8 @@ pub struct Log {
     producers: Option<ProducerSnapshot>,
     /// The offset that the latest producer snapshot covers.
     producer_snapshot_offset: Offset,
+    /// The body of the file `timestamps` at the last checkpoint.
+    stored_timestamps: Vec<u8>,
 }
 
 #[derive(Debug)]
@@ -269,6 +272,8 @@ impl Log {
         let durable = if failure.is_some() { durable } else { tail };
         let high_watermark = shared.high_watermark();
         shared.publish_epochs(&epochs);
+        timestamps::load(&shared);
+        let stored_timestamps = timestamps::encode(&shared);
         let mut log = Log {
             shared,
             options,
@@ -294,6 +299,7 @@ impl Log {
             aside,
             producers: None,
             producer_snapshot_offset: tail.next_offset,
+            stored_timestamps,
         };
         log.load_removals();
         log.renew_key_index();
@@ -750,11 +756,13 @@ impl Log {
             return Err(self.on_write_error(file, position, &error));
         }
         self.stage_for_journal(&slices);
-        let batches = batches.iter().map(|batch| &batch.bytes[..]);
         if is_transactional {
-            self.track_transactions(&frames, batches.clone());
+            self.track_transactions(&frames, batches.iter().map(|batch| &batch.bytes[..]));
         }
-        self.publish_appended(&frames, batches);
+        self.publish_appended(
+            &frames,
+            batches.iter().map(|batch| (&batch.bytes[..], batch.header.min_timestamp)),
+        );
         Ok(frames)
     }
 
@@ -771,6 +779,7 @@ impl Log {
             if at.timestamp_type == TimestampType::LogAppendTime {
                 batch::set_append_time(&mut batch.bytes, append_time);
                 batch.header = BatchHeader::parse(&batch.bytes).expect("only its timestamp changed");
+                batch.header.min_timestamp = Some(append_time);
             }
             let placement = Placement {
                 base_offset,
@@ -803,8 +812,12 @@ impl Log {
         AppendErrorKind::Poisoned(self.poison("write", error))
     }
 
-    /// Advances the log end past written frames, and publishes them to readers.
-    fn publish_appended<'a>(&mut self, frames: &[FrameHeader], batches: impl Iterator<Item = &'a [u8]>) {
+    /// Advances the log end past written frames, and publishes them to readers. Each batch comes with its lowest timestamp, if that is known.
+    fn publish_appended<'a>(
+        &mut self,
+        frames: &[FrameHeader],
+        batches: impl Iterator<Item = (&'a [u8], Option<Timestamp>)>,
+    ) {
         if frames[0].append_time < self.tail.last_append_time {
             // The clock was set back. Retention can then estimate this segment's age from the next one.
             self.seal_active();
@@ -812,9 +825,9 @@ impl Log {
         let active = self.active.as_mut().expect("it was written");
         active.segment.begin_append(frames[0].base_offset);
         let mut bytes = 0;
-        for (frame, batch) in frames.iter().zip(batches) {
+        for (frame, (batch, lowest)) in frames.iter().zip(batches) {
             bytes += frame.frame_len() as u64;
-            active.segment.push(frame, batch);
+            active.segment.push(frame, batch, lowest);
         }
         for frame in frames {
             self.enter_epoch(frame.leader_epoch, frame.base_offset);

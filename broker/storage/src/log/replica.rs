@@ -70,7 +70,7 @@ impl Log {
         if is_transactional {
             self.track_transactions(&headers, batches.clone());
         }
-        self.publish_appended(&headers, batches);
+        self.publish_appended(&headers, batches.map(|batch| (batch, None)));
         self.is_chain_known = true;
         Ok(headers)
     }

@@ -11,6 +11,7 @@ mod frames;
 mod scrub;
 mod size;
 mod source;
+mod time_range;
 
 use std::sync::Arc;
 

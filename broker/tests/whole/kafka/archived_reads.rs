@@ -135,9 +135,10 @@ impl Setup {
         let positions = Vec::from_iter(positions.chain([At::Beginning(true), At::Offset(2)]));
         let mut lines = Vec::new();
         for read_committed in [false, true] {
-            let partitions = positions
-                .iter()
-                .map(|at| PartitionPosition { partition: 0, position: Some(Position { at: Some(*at) }) });
+            let partitions = positions.iter().map(|at| PartitionPosition {
+                partition: 0,
+                position: Some(Position { at: Some(*at), ..Default::default() }),
+            });
             let topic_id = self.partition.topic.0.to_vec();
             let list = ListOffsetsRequest {
                 topic_id,

@@ -226,7 +226,10 @@ async fn describe_newcomer(admin: &Admin, undeleted: Option<&UndeletedTopic>) ->
     let count = described.as_ref().map_or("an unknown number of records".to_owned(), record_count);
 
     let into = output::shell_option("--into", &undeleted.name);
-    let flags = format!("{into} --flat-out --skip-copied {}", undeletion::replay_offsets(undeleted));
+    let flags = format!(
+        "{into} --flat-out --keep-newer-keys --skip-copied {}",
+        undeletion::replay_offsets(undeleted)
+    );
     // The count lacks the last records if they are not committed yet.
     let has_bytes =
         described.iter().flat_map(|topic| &topic.partitions).any(|partition| partition.size_bytes > 0);

@@ -22,6 +22,9 @@ pub struct FilterArgs {
     /// Only records whose JSON or decoded value has such a field: user.name=ann, 'items.price>9.5', key:id=7; of several, all
     #[arg(long, value_name = "CONDITION")]
     pub field: Vec<FieldCondition>,
+    /// Only records with these timestamps, for callers that read ranges of offsets. [`FilterArgs::is_empty`] ignores it.
+    #[arg(skip)]
+    pub times: quire_client::TimeRange,
 }
 
 impl FilterArgs {
@@ -77,7 +80,8 @@ impl FilterArgs {
                 || chunks.any(|chunk| chunk.valid().contains(text.as_str()))
                 || key_json.iter().chain(&value_json).any(|json| contains_escaped(json, text))
         };
-        (self.key.is_empty() || self.key.iter().any(has_key))
+        self.times.contains(record.timestamp)
+            && (self.key.is_empty() || self.key.iter().any(has_key))
             && self.header.iter().all(has_header)
             && self.contains.iter().all(has_text)
             && self.field.iter().all(|condition| condition.matches(key, value))

@@ -5,14 +5,15 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 use clap::ValueEnum;
 use quire_client::{
-    Client, ConsumedRecord, Delivery, Header, Offset, PartitionIndex, Producer, Record, RecordMetadata,
-    SendError,
+    Client, Compression, ConsumedRecord, Delivery, ErrorCode, Header, KeyHash, Offset, PartitionIndex,
+    Producer, Record, RecordMetadata, SendError,
 };
+use quire_protocol::batch::{self, BatchBuilder};
 use quire_protocol::limits;
 
-use crate::connect;
 use crate::failure::Failure;
 use crate::output::{counted, thousands};
+use crate::{connect, partitioner};
 
 /// The source topic. These four headers are appended to a record's own each time it is replayed.
 pub const TOPIC_HEADER: &str = "quire.replay.topic";
@@ -22,31 +23,43 @@ pub const PARTITION_HEADER: &str = "quire.replay.partition";
 pub const OFFSET_HEADER: &str = "quire.replay.offset";
 /// The original timestamp (milliseconds since 1970 UTC, decimal).
 pub const TIMESTAMP_HEADER: &str = "quire.replay.timestamp";
+const ORIGIN_HEADERS: usize = 4;
 
 /// How a copy chooses each record's partition in the destination.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, ValueEnum)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum CopyPartitioner {
     /// By the key, as Java's and Quire's producers do
-    #[default]
     Murmur2,
-    /// By the key, as librdkafka does by default
+    /// By the key, as librdkafka does
     Crc32,
+    /// By the key, as Sarama does
+    Fnv1a,
     /// The partition that the record has in the source
     Keep,
 }
 
 /// Produces replayed records and counts the outcomes.
 pub struct Copy {
+    client: Client,
     topic: String,
     /// The destination's partition count at the start.
     partitions: u32,
-    partitioner: CopyPartitioner,
-    producer: Producer,
+    batch_bytes_max: usize,
+    /// `None` keeps each record's partition.
+    hash: Option<KeyHash>,
+    keeps_timestamps: bool,
+    /// That of the first compressed batch in the source. It stays, because each change must wait for the records in flight.
+    compression: Compression,
+    producers: Vec<(Compression, Producer)>,
     outstanding: VecDeque<PendingRecord>,
     progress: CopyProgress,
     /// Whether a delivery has failed, which stops the progress.
     has_gap: bool,
     skipped: u64,
+    /// The skipped records whose keys have newer values in the destination.
+    outdated: u64,
+    /// The copies that fit the destination only without the headers of their origin.
+    unlabelled: u64,
     /// Records acknowledged.
     pub acknowledged: u64,
     /// Records that were rejected, or not acknowledged in time.
@@ -73,31 +86,78 @@ struct PendingRecord {
 }
 
 impl Copy {
-    /// Creates a producer for an existing topic.
+    /// Starts a copy into an existing topic.
     ///
     /// # Errors
     /// If the topic does not exist or cannot be described.
     pub async fn start(client: &Client, topic: &str) -> Result<Copy, Failure> {
         let described = client.admin().describe_topic_metadata(topic).await;
         let described = described.map_err(|error| connect::topic_failure(topic, error))?;
-        let producer = client.producer().build();
+        let batch_bytes_max = described.config.get("max.message.bytes").and_then(|bytes| bytes.parse().ok());
         Ok(Copy {
+            client: client.clone(),
             topic: described.name,
             partitions: described.partitions.len() as u32,
-            partitioner: CopyPartitioner::default(),
-            producer,
+            batch_bytes_max: batch_bytes_max.unwrap_or(limits::MESSAGE_BYTES_DEFAULT),
+            hash: Some(KeyHash::Murmur2),
+            keeps_timestamps: false,
+            compression: Compression::None,
+            producers: Vec::new(),
             outstanding: VecDeque::new(),
             progress: CopyProgress::default(),
             has_gap: false,
             skipped: 0,
+            outdated: 0,
+            unlabelled: 0,
             acknowledged: 0,
             failed: 0,
         })
     }
 
-    /// Replaces the default partitioner.
-    pub fn with_partitioner(self, partitioner: CopyPartitioner) -> Copy {
-        Copy { partitioner, ..self }
+    /// Uses the chosen partitioner, or else that of the destination's keys. A destination without keys gets that of the source, which
+    /// `client` reads.
+    ///
+    /// # Errors
+    /// If a topic cannot be looked up, or nothing shows where the destination's keys belong.
+    pub async fn partitioned(
+        self,
+        client: &Client,
+        source: &str,
+        chosen: Option<CopyPartitioner>,
+    ) -> Result<Copy, Failure> {
+        if chosen.is_some() || self.partitions == 1 {
+            return Ok(Copy { hash: chosen.unwrap_or(CopyPartitioner::Murmur2).hash(), ..self });
+        }
+        let destination = partitioner::find(&self.client, &self.topic).await?;
+        if destination.has_keys() && destination.hash().is_some() {
+            return Ok(Copy { hash: destination.hash(), ..self });
+        }
+
+        let source = partitioner::find(client, source).await?;
+        let hash = match (destination.has_keys(), source.hash()) {
+            (false, Some(hash)) => Some(hash),
+            _ if source.partitions() == self.partitions => None,
+            (false, None) => Some(KeyHash::Murmur2),
+            (true, _) => {
+                return Err(partitioner::unknown_failure(&self.topic).hint("choose one with --partitioner"));
+            }
+        };
+        Ok(Copy { hash, ..self })
+    }
+
+    /// Gives the copies their originals' timestamps, in place of the time of the replay.
+    pub fn keeping_timestamps(self, keeps_timestamps: bool) -> Copy {
+        Copy { keeps_timestamps, ..self }
+    }
+
+    /// Returns the partitioner in use.
+    pub fn partitioner(&self) -> CopyPartitioner {
+        match self.hash {
+            Some(KeyHash::Murmur2) => CopyPartitioner::Murmur2,
+            Some(KeyHash::Crc32) => CopyPartitioner::Crc32,
+            Some(KeyHash::Fnv1a) => CopyPartitioner::Fnv1a,
+            None => CopyPartitioner::Keep,
+        }
     }
 
     /// Checks that the destination can take the records of this source partition.
@@ -105,26 +165,44 @@ impl Copy {
     /// # Errors
     /// If the copy keeps partitions, and the destination lacks this one.
     pub fn check_source_partition(&self, partition: PartitionIndex) -> Result<(), Failure> {
-        if self.partitioner != CopyPartitioner::Keep || partition.0 < self.partitions {
+        if self.hash.is_some() || partition.0 < self.partitions {
             return Ok(());
         }
         Err(Failure::usage(format!("--partitioner keep: \"{}\" has no partition {partition}", self.topic))
             .hint("choose partitions by the key instead, with --partitioner murmur2 or --partitioner crc32"))
     }
 
-    /// Enqueues the record once there is room. If cancelled, the record may or may not be sent.
+    /// Enqueues the record once there is room. `compression` is that of its batch. If cancelled, the record may or may not be sent.
     ///
     /// # Errors
     /// If this record or an earlier one is not delivered.
-    pub async fn enqueue(&mut self, record: ConsumedRecord) -> Result<(), SendError> {
+    pub async fn enqueue(
+        &mut self,
+        record: ConsumedRecord,
+        compression: Compression,
+    ) -> Result<(), SendError> {
         self.wait_for_room().await?;
         let ConsumedRecord { partition, offset, .. } = record;
-        let chosen = self.partitioner.choose(&record, self.partitions);
-        let record = replayed_record(record);
-        let enqueued = match chosen {
-            Some(chosen) => self.producer.enqueue_to(&self.topic, chosen, record).await,
-            None => self.producer.enqueue(&self.topic, record).await,
-        };
+        let chosen = self.choose_partition(&record);
+        let record = replayed_record(record, self.keeps_timestamps);
+
+        // Two producers keep no order between their records.
+        let is_large = batch::HEADER_LEN + BatchBuilder::record_len_max(&record) > self.batch_bytes_max
+            || record.headers.len() > limits::RECORD_HEADERS_MAX;
+        if is_large || (self.compression == Compression::None && compression != Compression::None) {
+            self.finish().await?;
+        }
+        if is_large {
+            let arrived = self.send_large(chosen, record, compression).await;
+            self.on_delivery(arrived)?;
+            self.advance_progress(partition, offset);
+            return Ok(());
+        }
+
+        if self.compression == Compression::None {
+            self.compression = compression;
+        }
+        let enqueued = self.enqueue_with(self.compression, chosen, record).await;
         match enqueued {
             Ok(delivery) => {
                 self.outstanding.push_back(PendingRecord { partition, offset, delivery: Some(delivery) });
@@ -152,6 +230,16 @@ impl Copy {
         Ok(())
     }
 
+    /// Like [`Copy::skip`], for a record whose key has a newer value in the destination.
+    ///
+    /// # Errors
+    /// As [`Copy::skip`].
+    pub async fn skip_outdated(&mut self, record: &ConsumedRecord) -> Result<(), SendError> {
+        self.skip(record).await?;
+        self.outdated += 1;
+        Ok(())
+    }
+
     /// Waits for the next acknowledgement, or forever if no record is in flight. Cancel safe.
     ///
     /// # Errors
@@ -168,10 +256,7 @@ impl Copy {
         if let Some(arrived) = arrived {
             self.on_delivery(arrived)?;
         }
-        if !self.has_gap {
-            self.progress.records += 1;
-            self.progress.source_ends.insert(partition, Offset(offset.0 + 1));
-        }
+        self.advance_progress(partition, offset);
         Ok(())
     }
 
@@ -208,8 +293,14 @@ impl Copy {
         let (into, acknowledged, failed, on_the_way) =
             (&self.topic, self.acknowledged, self.failed, self.outstanding());
         let mut summary = format!("{} acknowledged by \"{into}\"", counted(acknowledged, "record"));
-        if self.skipped > 0 {
-            summary += &format!(", {} copied before", thousands(self.skipped));
+        if self.unlabelled > 0 {
+            summary += &format!(" ({} too large for the quire.replay headers)", thousands(self.unlabelled));
+        }
+        if self.skipped > self.outdated {
+            summary += &format!(", {} copied before", thousands(self.skipped - self.outdated));
+        }
+        if self.outdated > 0 {
+            summary += &format!(", {} left out for a newer value", thousands(self.outdated));
         }
         if failed > 0 {
             summary += &format!(", {} failed", thousands(failed));
@@ -218,6 +309,72 @@ impl Copy {
             summary += &format!(", {} in flight, with unknown outcome", thousands(on_the_way));
         }
         summary
+    }
+
+    /// Returns `None` to leave the choice to the producer, which uses murmur2 with the topic's current partition count.
+    fn choose_partition(&self, record: &ConsumedRecord) -> Option<PartitionIndex> {
+        match (self.hash, &record.key) {
+            (None, _) => Some(record.partition),
+            (Some(KeyHash::Murmur2), _) | (_, None) => None,
+            (Some(hash), Some(key)) => Some(hash.partition(key, self.partitions)),
+        }
+    }
+
+    async fn enqueue_with(
+        &mut self,
+        compression: Compression,
+        partition: Option<PartitionIndex>,
+        record: Record,
+    ) -> Result<Delivery, SendError> {
+        let index = self.producers.iter().position(|(own, _)| *own == compression).unwrap_or_else(|| {
+            self.producers.push((compression, self.client.producer().compression(compression).build()));
+            self.producers.len() - 1
+        });
+        let producer = &self.producers[index].1;
+        match partition {
+            Some(partition) => producer.enqueue_to(&self.topic, partition, record).await,
+            None => producer.enqueue(&self.topic, record).await,
+        }
+    }
+
+    /// Sends a record that fits only if it is compressed, or only without the headers of its origin. No other record may be in flight.
+    async fn send_large(
+        &mut self,
+        partition: Option<PartitionIndex>,
+        mut record: Record,
+        compression: Compression,
+    ) -> Result<RecordMetadata, SendError> {
+        let labelled = self.send_compressed(partition, &record, compression).await;
+        if !labelled.as_ref().is_err_and(is_too_large) {
+            return labelled;
+        }
+
+        record.headers.truncate(record.headers.len() - ORIGIN_HEADERS);
+        let sent = self.send_compressed(partition, &record, compression).await?;
+        self.unlabelled += 1;
+        Ok(sent)
+    }
+
+    /// Tries the source's compression, and then the strongest one.
+    async fn send_compressed(
+        &mut self,
+        partition: Option<PartitionIndex>,
+        record: &Record,
+        compression: Compression,
+    ) -> Result<RecordMetadata, SendError> {
+        match async { self.enqueue_with(compression, partition, record.clone()).await?.await }.await {
+            Err(error) if is_too_large(&error) && compression != Compression::Zstd => {
+                self.enqueue_with(Compression::Zstd, partition, record.clone()).await?.await
+            }
+            sent => sent,
+        }
+    }
+
+    fn advance_progress(&mut self, partition: PartitionIndex, offset: Offset) {
+        if !self.has_gap {
+            self.progress.records += 1;
+            self.progress.source_ends.insert(partition, Offset(offset.0 + 1));
+        }
     }
 
     async fn wait_for_room(&mut self) -> Result<(), SendError> {
@@ -245,15 +402,13 @@ impl Copy {
 }
 
 impl CopyPartitioner {
-    /// Returns `None` to leave the choice to the producer.
-    fn choose(self, record: &ConsumedRecord, partitions: u32) -> Option<PartitionIndex> {
-        match (self, &record.key) {
-            (CopyPartitioner::Keep, _) => Some(record.partition),
-            (CopyPartitioner::Crc32, Some(key)) if !key.is_empty() => {
-                Some(PartitionIndex(crc32fast::hash(key) % partitions))
-            }
-            // librdkafka gives an empty key any partition, so every choice agrees with it.
-            (CopyPartitioner::Crc32 | CopyPartitioner::Murmur2, _) => None,
+    /// Returns `None` for [`CopyPartitioner::Keep`].
+    pub fn hash(self) -> Option<KeyHash> {
+        match self {
+            CopyPartitioner::Murmur2 => Some(KeyHash::Murmur2),
+            CopyPartitioner::Crc32 => Some(KeyHash::Crc32),
+            CopyPartitioner::Fnv1a => Some(KeyHash::Fnv1a),
+            CopyPartitioner::Keep => None,
         }
     }
 }
@@ -266,17 +421,31 @@ pub fn describe_copy_into_itself(topic: &str, records_max: u64) -> String {
     )
 }
 
-/// Builds the record to produce. It gets a new timestamp.
-fn replayed_record(record: ConsumedRecord) -> Record {
+fn is_too_large(error: &SendError) -> bool {
+    match error {
+        SendError::RecordTooLarge { .. } | SendError::TooManyHeaders { .. } => true,
+        SendError::Broker(error) => error.code() == Some(ErrorCode::RecordTooLarge),
+        _ => false,
+    }
+}
+
+/// Builds the record to produce, whose last headers name its origin.
+fn replayed_record(record: ConsumedRecord, keeps_timestamp: bool) -> Record {
     let origin = |key: &str, value: Bytes| Header { key: key.to_owned(), value: Some(value) };
     let mut headers = record.headers;
-    headers.extend([
+    let added: [Header; ORIGIN_HEADERS] = [
         origin(TOPIC_HEADER, Bytes::copy_from_slice(record.topic.as_bytes())),
         origin(PARTITION_HEADER, record.partition.0.to_string().into()),
         origin(OFFSET_HEADER, record.offset.0.to_string().into()),
         origin(TIMESTAMP_HEADER, record.timestamp.0.to_string().into()),
-    ]);
-    Record { key: record.key, value: record.value, headers, ..Record::default() }
+    ];
+    headers.extend(added);
+    Record {
+        key: record.key,
+        value: record.value,
+        headers,
+        timestamp: keeps_timestamp.then_some(record.timestamp),
+    }
 }
 
 #[cfg(test)]
@@ -295,7 +464,7 @@ mod tests {
             value: None,
             headers: vec![Header { key: "carrier".into(), value: None }],
         };
-        let replayed = replayed_record(recorded);
+        let replayed = replayed_record(recorded, false);
         assert_eq!((replayed.key, replayed.value, replayed.timestamp), (Some("N14228".into()), None, None));
         let headers: Vec<_> =
             replayed.headers.iter().map(|header| (header.key.as_str(), header.value.as_deref())).collect();

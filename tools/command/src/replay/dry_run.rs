@@ -21,19 +21,23 @@ pub struct DryRun<'a> {
     takes_ms: Option<u64>,
     #[serde(skip)]
     speed: Speed,
+    /// The limit of records in a second.
+    #[serde(skip)]
+    rate: Option<f64>,
 }
 
 impl<'a> DryRun<'a> {
     /// Takes the figures of a rehearsal, which has read every record.
-    pub fn exact(topic: &'a str, speed: Speed, rehearsal: &Rehearsal) -> DryRun<'a> {
+    pub fn exact(topic: &'a str, speed: Speed, rate: Option<f64>, rehearsal: &Rehearsal) -> DryRun<'a> {
         DryRun {
             topic,
             records: rehearsal.records,
             is_exact: true,
             first: rehearsal.first.map(|first| first.0),
             last: rehearsal.last.map(|last| last.0),
-            takes_ms: speed_factor(speed).map(|_| rehearsal.takes.as_millis() as u64),
+            takes_ms: speed_factor(speed).or(rate).map(|_| rehearsal.takes.as_millis() as u64),
             speed,
+            rate,
         }
     }
 
@@ -49,6 +53,7 @@ impl<'a> DryRun<'a> {
             last,
             takes_ms: speed_factor(speed).map(|factor| (recorded_ms as f64 / factor) as u64),
             speed,
+            rate: None,
         }
     }
 
@@ -66,7 +71,11 @@ impl<'a> DryRun<'a> {
             Some(takes_ms) => {
                 let about = if self.is_exact { "" } else { "about " };
                 let length = time::format_elapsed(Duration::from_millis(takes_ms));
-                format!("at {}: {about}{length}", show_speed(self.speed))
+                let speed = speed_factor(self.speed).map(|_| show_speed(self.speed));
+                let pace = Vec::from_iter(
+                    speed.into_iter().chain(self.rate.map(|rate| format!("up to {rate} records/s"))),
+                );
+                format!("at {}: {about}{length}", pace.join(" and "))
             }
         };
         let how = match self.is_exact {

@@ -1,9 +1,12 @@
 //! The parts of a replay that the command line and the console share: its speed, its dry run and its two destinations.
 
+pub mod continuation;
+pub mod copied;
 pub mod copy;
 pub mod dry_run;
 pub mod next_offsets;
 mod originals;
+pub mod span;
 pub mod speed;
 pub mod to_origin;
 mod trust;

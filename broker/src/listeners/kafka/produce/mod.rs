@@ -412,6 +412,7 @@ impl<'a> BatchChecker<'a, '_> {
         let batch = UnvalidatedBatch {
             batch: Batch { header, bytes, permit },
             needs_keys: config.cleanup.compacts(),
+            timestamps: partition.timestamp_limits(),
         };
         // Sarama and aiokafka send `acks=1` by default, so that value does not show that anybody accepts a loss at a failover.
         let acks = match acks {

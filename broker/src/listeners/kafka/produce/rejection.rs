@@ -10,6 +10,7 @@ use crate::handlers::produce::HeaderError;
 use crate::listeners::kafka::errors::{self, RequestKind, TransactionRequest};
 
 const CORRUPT_MESSAGE: i16 = 2;
+const INVALID_TIMESTAMP: i16 = 32;
 
 /// The error response for one partition.
 pub(super) struct Rejection {
@@ -71,6 +72,7 @@ impl Rejection {
             | ValidationError::Offsets => (Some(errors::UNKNOWN_SERVER_ERROR), Vec::new()),
             ValidationError::Records(_) => (None, Vec::new()),
             ValidationError::Keyless(records) => (None, records.clone()),
+            ValidationError::Timestamps { records, .. } => (Some(INVALID_TIMESTAMP), records.clone()),
         };
         let rejection = Rejection::from(RequestError::from(error));
         Rejection {

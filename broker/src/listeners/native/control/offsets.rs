@@ -2,16 +2,16 @@
 
 use quire_protocol::rpc::control::position::At;
 use quire_protocol::rpc::control::{
-    ListOffsetsRequest, ListOffsetsResponse, PartitionOffset, PartitionTransaction, TrimTopicRequest,
-    TrimTopicResponse, TrimmedPartition,
+    KeyHashCounts, ListOffsetsRequest, ListOffsetsResponse, PartitionOffset, PartitionTransaction,
+    TrimTopicRequest, TrimTopicResponse, TrimmedPartition,
 };
 use quire_protocol::transaction::{IsolationLevel, OpenTransaction};
-use quire_protocol::{Offset, PartitionIndex, Timestamp, limits};
+use quire_protocol::{Offset, PartitionIndex, TimeRange, Timestamp, limits};
 use quire_shard::error::{RequestError, Result};
 
 use super::values::decode_topic_id;
 use crate::handlers::caller::Caller;
-use crate::handlers::offsets::{ListedOffset, OffsetFinder, OffsetSpec, look_up_all};
+use crate::handlers::offsets::{FoundTimes, ListedOffset, OffsetFinder, OffsetSpec, look_up_all};
 use crate::handlers::trim::{self, TrimRequest};
 
 /// Looks up offsets in several partitions; a partition that fails does not fail the others.
@@ -23,11 +23,23 @@ pub(super) async fn list(caller: &Caller, request: ListOffsetsRequest) -> Result
     let with_ages = request.with_ages;
     let partitions = look_up_all(request.partitions, |wanted| async move {
         let index = PartitionIndex(wanted.partition);
-        let at = wanted.position.and_then(|position| position.at).map(decode_position);
-        let ListedOffset { found, log_start, last_stable_offset, high_watermark } = match at {
+        let position = wanted.position.unwrap_or_default();
+        let at = position.at.map(decode_position);
+        let ListedOffset { mut found, log_start, last_stable_offset, high_watermark } = match at {
             Some(at) => finder.find(index, at, isolation).await,
             None => RequestError::invalid("a position is missing").into(),
         };
+        let mut times = FoundTimes::default();
+        if let (Some(range), Some(at), Ok(first)) = (position.times, at, &found) {
+            let range = TimeRange { from: range.from.map(Timestamp), until: range.until.map(Timestamp) };
+            // Boxed, because a request has thousands of these futures, and most lookups are of a position only.
+            match Box::pin(finder.find_times(index, range, at, *first, isolation)).await {
+                Ok(found) => times = found,
+                Err(error) => found = Err(error),
+            }
+        }
+        let key_hashes =
+            if position.with_key_hashes { Box::pin(finder.key_hashes(index)).await } else { None };
         let age_ms = match at {
             // A deleted record gets the age of the oldest remaining one.
             Some(OffsetSpec::Offset(offset)) if with_ages => {
@@ -46,6 +58,13 @@ pub(super) async fn list(caller: &Caller, request: ListOffsetsRequest) -> Result
             last_stable_offset: (last_stable_offset < high_watermark).then_some(last_stable_offset.0),
             open_transactions: open.map(encode_transaction).collect(),
             age_ms,
+            times_end: times.end.map(|end| end.0),
+            has_deleted_times: times.has_deleted,
+            key_hashes: key_hashes.map(|counts| KeyHashCounts {
+                keys: counts.keys,
+                fitting: counts.fitting.into(),
+                fitting_after_growth: counts.fitting_after_growth.into(),
+            }),
             error: found.err().map(Into::into),
         }
     });

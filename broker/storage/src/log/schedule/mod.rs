@@ -29,7 +29,7 @@ use crate::recovery::DirectoryState;
 use crate::retention::{DeletedRange, RetentionReason};
 use crate::segment::Segment;
 use crate::suspicion::Suspicion;
-use crate::{small_file, synced_end};
+use crate::{small_file, synced_end, timestamps};
 
 /// The first allocation for a segment, and so the disk usage of a log with a few records (bytes).
 const FIRST_ALLOCATION_BYTES: u64 = 64 * 1024;
@@ -551,7 +551,13 @@ impl Log {
         self.maintenance.checkpoint.bytes_synced_since = 0;
         let durable = self.durable.next_offset;
         let producers = self.producers.take_if(|known| known.covers <= durable);
+        let timestamps = timestamps::encode(&self.shared);
+        let has_new_timestamps = !timestamps.is_empty() && timestamps != self.stored_timestamps;
+        if has_new_timestamps {
+            self.stored_timestamps.clone_from(&timestamps);
+        }
         CheckpointWork {
+            timestamps: has_new_timestamps.then_some(timestamps),
             checkpoint,
             epochs: self.epochs.clone(),
             indexes: self.unstored_indexes(),

@@ -24,7 +24,7 @@ use tokio::sync::mpsc::{self, Sender};
 use tokio::time::timeout;
 
 use super::export::Format;
-use super::query::Query;
+use super::query::{Query, ResolvedRanges};
 use super::source::{OffsetRange, TopicSource};
 use super::undecoded::Undecoded;
 use super::visibility::find_hidden;
@@ -60,7 +60,13 @@ pub async fn respond(
         let what = format!("nothing was downloaded: partition {} is unavailable", missing.partition);
         return Err(Failure::failed(what).hint("try again later, or choose another partition").into());
     }
-    let (ranges, held) = selection.resolve(&source, &topic).await?;
+    let ResolvedRanges { ranges, held, has_deleted } = selection.resolve(&source, &topic).await?;
+    if has_deleted {
+        let failure = Failure::failed(
+            "nothing was downloaded: retention or a trim has deleted records of this range of time",
+        );
+        return Err(failure.hint("clear From to download what there is, or choose a later time").into());
+    }
     let suffix = match (reading.is_uncommitted(), held.is_empty()) {
         (true, _) => "-uncommitted",
         (false, false) => "-until-open-transaction",

@@ -4,6 +4,7 @@ use maud::{Markup, html};
 use quire_client::{IsolationLevel, PartitionIndex, PartitionOffset, Position};
 use quire_command::failure::Failure;
 use quire_command::output::{counted, thousands};
+use quire_command::position::time_range;
 
 use super::source::TopicSource;
 use crate::address;
@@ -20,10 +21,11 @@ impl HeldBack {
         HeldBack(ends.iter().filter(|end| end.offset < end.high_watermark).copied().collect())
     }
 
-    /// Looks for transactions that start before `until`.
+    /// Looks for transactions that hold back records between `from` and `until`.
     pub async fn find(
         source: &TopicSource<'_>,
         partitions: Vec<PartitionIndex>,
+        from: Position,
         until: Position,
     ) -> Result<HeldBack, Failure> {
         if source.reading.is_uncommitted() {
@@ -34,6 +36,16 @@ impl HeldBack {
         match until {
             Position::End => {}
             Position::Offset(until) => held.retain(|it| it.offset < until),
+            Position::Timestamp(_) => {
+                let partitions = held.iter().map(|it| it.partition).collect();
+                let wanted = source
+                    .look_up_times(partitions, time_range(from, until), IsolationLevel::ReadUncommitted)
+                    .await?;
+                let mut wanted = wanted.iter().map(|found| &found.offsets);
+                held.retain(|it| {
+                    wanted.next().is_some_and(|offsets| !offsets.is_empty() && it.offset < offsets.end)
+                });
+            }
             until => {
                 let partitions = held.iter().map(|it| it.partition).collect();
                 let wanted = source.look_up(partitions, until, IsolationLevel::ReadUncommitted).await?;

@@ -36,7 +36,15 @@ pub async fn page(
     Path(name): Path<String>,
     Params(mut query): Params<Query>,
 ) -> Result<(StatusCode, Page), PageError> {
-    let partitions = count_partitions(&context, &name).await?;
+    let partitions = match count_partitions(&context, &name).await {
+        Err(error) if error.status() == StatusCode::NOT_FOUND => {
+            return topics::offer_undeletion(&context, &name)
+                .await
+                .map(|page| (StatusCode::NOT_FOUND, page))
+                .ok_or(error);
+        }
+        counted => counted?,
+    };
     if query.is_tail() {
         (query.from, query.until, query.after) = (None, None, None);
     }
@@ -87,8 +95,11 @@ async fn find_held_back(source: &TopicSource<'_>, selection: &Selection, partiti
         None if partitions <= MENU_PARTITIONS_MAX => (0..partitions as u32).map(PartitionIndex).collect(),
         None => return HeldBack::default(),
     };
-    let held =
-        tokio::time::timeout(HELD_BACK_WAIT, HeldBack::find(source, partitions, selection.until)).await;
+    let held = tokio::time::timeout(
+        HELD_BACK_WAIT,
+        HeldBack::find(source, partitions, selection.from, selection.until),
+    )
+    .await;
     held.ok().and_then(Result::ok).unwrap_or_default()
 }
 
@@ -179,8 +190,8 @@ fn render_results(name: &str, query: &Query, held: &HeldBack) -> Markup {
                 // With the attribute `download`, the browser would hide the page that explains a refusal.
                 .pager {
                     span { "Download all pages, oldest first in each partition" }
-                    a.button href=(download("ndjson")) target="_blank" { "NDJSON" }
-                    a.button href=(download("csv")) target="_blank" { "CSV" }
+                    a.button data-download href=(download("ndjson")) target="_blank" { "NDJSON" }
+                    a.button data-download href=(download("csv")) target="_blank" { "CSV" }
                 }
             }
         }

@@ -24,6 +24,7 @@ mod time_search;
 mod undecoded;
 mod visibility;
 
+pub use self::query::DELETED_RECORDS;
 use axum::routing::get;
 pub use held_back::HeldBack;
 pub use limiter::RowLimiter;

@@ -1,10 +1,10 @@
 //! The parameters that select records.
 
 use maud::{Markup, html};
-use quire_client::{Offset, PartitionDescription, Position, Timestamp, TopicDescription};
+use quire_client::{Offset, PartitionDescription, Position, TimeRange, Timestamp, TopicDescription};
 use quire_command::failure::Failure;
 use quire_command::output::{counted, list, thousands};
-use quire_command::position::{PositionArg, reject_reversed};
+use quire_command::position::{PositionArg, reject_reversed, time_range};
 use quire_command::record::filter::FilterArgs;
 use quire_command::time;
 use quire_command::topic::partitions::has_known_offsets;
@@ -45,6 +45,14 @@ pub struct Selection {
     pub until: Position,
     pub filter: FilterArgs,
     pub after: Option<SortKey>,
+}
+
+/// The offsets that a selection covers.
+pub struct ResolvedRanges {
+    pub ranges: Vec<OffsetRange>,
+    pub held: HeldBack,
+    /// Whether the range starts at a time, and retention or a trim has deleted records of that time or later.
+    pub has_deleted: bool,
 }
 
 impl Query {
@@ -97,6 +105,7 @@ impl Query {
         filter.header.extend(parse("Header", &self.header)?);
         filter.field.extend(parse("JSON field", &self.field)?);
         filter.contains.clone_from(&self.text);
+        filter.times = time_range(from, until.0);
         Ok(Selection {
             partition: self.partition,
             from,
@@ -133,7 +142,7 @@ impl Selection {
         &self,
         source: &TopicSource<'_>,
         topic: &TopicDescription,
-    ) -> Result<(Vec<OffsetRange>, HeldBack), Failure> {
+    ) -> Result<ResolvedRanges, Failure> {
         let partitions: Vec<_> = self
             .partitions(topic)
             .into_iter()
@@ -143,14 +152,15 @@ impl Selection {
         let (until, end_max) = match self.until {
             // An end beyond the log is no error.
             Position::Offset(offset) => (Position::End, offset.0),
+            Position::Timestamp(_) => (Position::End, u64::MAX),
             until => (until, u64::MAX),
         };
         // This lookup comes first, because a transaction that ends between the two would otherwise shorten the ranges unreported.
         let held = match self.until {
             Position::End => None,
-            until => Some(HeldBack::find(source, partitions.clone(), until).await?),
+            until => Some(HeldBack::find(source, partitions.clone(), self.from, until).await?),
         };
-        let ends = source.look_up(partitions, until, source.reading.isolation()).await?;
+        let ends = source.look_up(partitions.clone(), until, source.reading.isolation()).await?;
         let mut ranges: Vec<_> = ends
             .iter()
             .map(|it| OffsetRange {
@@ -159,11 +169,21 @@ impl Selection {
                 end: it.offset.0.min(end_max),
             })
             .collect();
-        if self.from != Position::Beginning {
+        let times = TimeRange { from: self.start_time(), until: self.filter.times.until };
+        let mut has_deleted = false;
+        if times != TimeRange::default() {
+            let found = source.look_up_times(partitions, times, source.reading.isolation()).await?;
+            for (range, found) in ranges.iter_mut().zip(found) {
+                range.start = found.offsets.start.0;
+                range.end = range.end.min(found.offsets.end.0);
+                has_deleted |= found.has_deleted_records;
+            }
+        }
+        if self.from != Position::Beginning && times.from.is_none() {
             let found = source.find(&ranges, self.from).await?;
             ranges.iter_mut().zip(found).for_each(|(range, found)| range.start = found.offset.0);
         }
-        Ok((ranges, held.unwrap_or_else(|| HeldBack::at_ends(&ends))))
+        Ok(ResolvedRanges { ranges, held: held.unwrap_or_else(|| HeldBack::at_ends(&ends)), has_deleted })
     }
 
     /// Returns the start of the range, if it is a time.
@@ -198,6 +218,9 @@ pub fn unreadable_notice(partitions: &[&PartitionDescription]) -> Markup {
         }
     }
 }
+
+/// Says that retention or a trim has deleted a part of a range of time.
+pub const DELETED_RECORDS: &str = "Retention or a trim has deleted records of this range of time.";
 
 /// Counts the batches that a read skipped. Renders nothing if there were none.
 pub fn skipped_batches_notice(batches: u64) -> Markup {

@@ -13,7 +13,7 @@ use tokio::sync::mpsc::Sender;
 use tokio::time::{Instant, timeout_at};
 
 use super::matches::{Matches, Order, SortKey};
-use super::query::{Query, skipped_batches_notice, unreadable_notice};
+use super::query::{DELETED_RECORDS, Query, ResolvedRanges, skipped_batches_notice, unreadable_notice};
 use super::reading::ReadAs;
 use super::scan::Scan;
 use super::source::TopicSource;
@@ -57,7 +57,7 @@ pub async fn run(
     source.unreadable_batches.store(state.unreadable_batches, Relaxed);
 
     let partitions = selection.partitions(&topic);
-    let (ranges, held) = selection.resolve(&source, &topic).await?;
+    let ResolvedRanges { ranges, held, has_deleted } = selection.resolve(&source, &topic).await?;
     let lacks_partitions = ranges.len() < partitions.len();
     let covers_topic = ranges.len() == topic.partitions.len();
     let scope = match (&partitions[..], ranges.len()) {
@@ -77,8 +77,10 @@ pub async fn run(
     let has_more = send_rows(&source, &mut scan, &mut state, updates).await?;
 
     let compares_content = selection.filter.reads_key() || selection.filter.reads_value();
-    let is_incomplete =
-        lacks_partitions || state.unreadable_batches > 0 || (compares_content && state.undecoded.records > 0);
+    let is_incomplete = has_deleted
+        || lacks_partitions
+        || state.unreadable_batches > 0
+        || (compares_content && state.undecoded.records > 0);
     let may_hide_records = !source.reading.is_uncommitted() && (state.has_gaps || !held.is_empty());
     let status = html! {
         @if query.is_search() {
@@ -102,6 +104,7 @@ pub async fn run(
         }
         @if state.has_gaps { (explain_gaps(query)) }
         (held.notice(name, &query.uncommitted_address(name)))
+        @if has_deleted { p.notice.warning { (DELETED_RECORDS) } }
         (state.undecoded)
         (unreadable_notice(&partitions))
         (skipped_batches_notice(state.unreadable_batches))

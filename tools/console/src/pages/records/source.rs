@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use quire_client::{
     Client, ConsumeError, ConsumedRecord, Consumer, IsolationLevel, Offset, PartitionIndex, PartitionOffset,
-    Position, Timestamp, TopicDescription,
+    Position, TimeRange, TimeRangeOffsets, Timestamp, TopicDescription,
 };
 use quire_command::connect::existing_topic_failure;
 use quire_command::failure::Failure;
@@ -118,6 +118,16 @@ impl<'a> TopicSource<'a> {
         found.map_err(|error| existing_topic_failure(self.topic, error))
     }
 
+    pub async fn look_up_times(
+        &self,
+        partitions: Vec<PartitionIndex>,
+        times: TimeRange,
+        isolation: IsolationLevel,
+    ) -> Result<Vec<TimeRangeOffsets>, Failure> {
+        let found = self.client.admin().list_time_range(self.topic, partitions, times, isolation).await;
+        found.map_err(|error| existing_topic_failure(self.topic, error))
+    }
+
     /// Returns whether the key index has a record whose key is stored as this text.
     pub async fn has_indexed(&self, key: &str) -> bool {
         let reader = self.client.key_reader(self.topic, key).retry_timeout(RETRY_TIMEOUT);
@@ -126,30 +136,21 @@ impl<'a> TopicSource<'a> {
 
     pub async fn open(
         &self,
-        mut range: OffsetRange,
+        range: OffsetRange,
         isolation: IsolationLevel,
     ) -> Result<RangeReader, ConsumeError> {
-        let mut reader = RangeReader::default();
-        while reader.consumer.is_none() && range.count() > 0 {
-            let builder =
-                self.client.consumer().topic(self.topic).partitions([PartitionIndex(range.partition)]);
-            let builder = builder
-                .isolation_level(isolation)
-                .from(Position::Offset(Offset(range.start)))
-                .until(Position::Offset(Offset(range.end)));
-            // The broker fills the buffer even beyond the end of the range.
-            let buffer_bytes = range.count().saturating_mul(1024).min(BUFFER_BYTES_MAX) as usize;
-            match builder.memory_bytes(buffer_bytes).retry_timeout(RETRY_TIMEOUT).build().await {
-                Err(ref error @ ConsumeError::OffsetOutOfRange { log_start, .. })
-                    if range.start < log_start.0 =>
-                {
-                    reader.first_skip.get_or_insert_with(|| error.to_string());
-                    range.start = log_start.0
-                }
-                built => reader.consumer = Some(built?),
-            }
+        if range.count() == 0 {
+            return Ok(RangeReader::default());
         }
-        Ok(reader)
+        let builder = self.client.consumer().topic(self.topic).partitions([PartitionIndex(range.partition)]);
+        let builder = builder
+            .isolation_level(isolation)
+            .from(Position::Offset(Offset(range.start)))
+            .until(Position::Offset(Offset(range.end)));
+        // The broker fills the buffer even beyond the end of the range.
+        let buffer_bytes = range.count().saturating_mul(1024).min(BUFFER_BYTES_MAX) as usize;
+        let consumer = builder.memory_bytes(buffer_bytes).retry_timeout(RETRY_TIMEOUT).build().await?;
+        Ok(RangeReader { consumer: Some(consumer), ..RangeReader::default() })
     }
 
     async fn read_log(

@@ -3,27 +3,35 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use clap::ValueEnum;
 use maud::{Markup, html};
 use quire_client::acl::{Operation, ResourceType};
-use quire_client::{Client, ConsumeError, Replay, Timestamp};
+use quire_client::{Client, ConsumeError, Position, Replay, Timestamp};
 use quire_command::failure::Failure;
-use quire_command::output::thousands;
-use quire_command::replay::copy::{Copy, describe_copy_into_itself};
+use quire_command::offset_list::OffsetList;
+use quire_command::output::{counted, thousands};
+use quire_command::replay::continuation::Continuation;
+use quire_command::replay::copied::CopiedRecords;
+use quire_command::replay::copy::{Copy, CopyPartitioner, describe_copy_into_itself};
 use quire_command::replay::dry_run::DryRun;
 use quire_command::replay::to_origin::OriginSender;
-use quire_command::{advice, connect, time};
+use quire_command::{advice, connect, partitioner, time};
+use quire_protocol::CollectBTree;
 use serde::{Deserialize, Serialize};
 
 use super::job::{self, Destination};
-use super::selection::{Pace, Query, Selection, Window};
+use super::selection::{self, Pace, Query, Selection, Window};
 use super::{TOPIC_LIST, timeline};
 use crate::change::{self, Change, Confirmation, Outcome, Preview};
 use crate::command_line::CommandLine;
 use crate::context::Context;
 use crate::pages::permissions::may;
+use crate::pages::records::DELETED_RECORDS;
 use crate::view::{self, Section};
 
 pub const ORIGINS_SHOWN_MAX: usize = 50;
+/// A search for earlier copies reads so many records of each partition, and as many more as the window has.
+const SEARCHED_RECORDS_MIN: u64 = 10_000;
 const DRY_RUN_TIMEOUT: Duration = Duration::from_secs(30);
 /// A timestamp that is less far ahead counts as the present: records keep arriving during a lookup, and clocks differ.
 const CLOCK_SKEW_MS: i64 = 5000;
@@ -36,7 +44,16 @@ pub struct IntoTopic {
     speed: String,
     skip: Option<bool>,
     into: String,
-    /// The [`fingerprint`] of the preview.
+    /// The name of a [`CopyPartitioner`]. The preview fills it in.
+    #[serde(default)]
+    partitioner: String,
+    /// Whether records are sent although the destination has copies of them.
+    #[serde(default)]
+    repeat: bool,
+    /// The offsets from which the preview has searched the destination for copies; empty if it has not.
+    #[serde(default)]
+    searched_from: String,
+    /// The [`Opened::fingerprint`] of the preview.
     #[serde(default)]
     previewed: String,
 }
@@ -48,7 +65,7 @@ pub struct ToOrigin {
     length: String,
     #[serde(default)]
     overwrite_keys: bool,
-    /// The [`fingerprint`] of the preview.
+    /// The [`Opened::fingerprint`] of the preview.
     #[serde(default)]
     previewed: String,
 }
@@ -60,7 +77,12 @@ pub fn into_topic_panel(context: &Context, selection: &Selection) -> Markup {
             (view::field("Destination", html! {
                 input name="into" list=(TOPIC_LIST) required autocomplete="off" placeholder="An existing topic";
             }))
+            (view::field("Partitions", html! { select name="partitioner" {
+                option value="" { "Automatic" }
+                @for partitioner in CopyPartitioner::value_variants() { option { (partitioner_name(*partitioner)) } }
+            } }))
             (Pace::FLAT_OUT.fields())
+            label.check { input type="checkbox" name="repeat" value="true"; "Also records that were copied before" }
             button { "Replay into it…" }
         }
     };
@@ -89,18 +111,44 @@ impl IntoTopic {
             .selection(time::now())
     }
 
-    fn command(&self, context: &Context, selection: &Selection) -> CommandLine {
-        selection.command(context).option("--into", &self.into)
+    fn add_options(&self, command: CommandLine) -> CommandLine {
+        command.option("--into", &self.into).option("--partitioner", &self.partitioner)
+    }
+
+    async fn start_copy(&self, client: &Client) -> Result<Copy, Failure> {
+        let chosen = Some(self.partitioner.as_str()).filter(|name| !name.is_empty());
+        let chosen =
+            chosen.map(|name| CopyPartitioner::from_str(name, true)).transpose().map_err(Failure::usage)?;
+        Copy::start(client, &self.into).await?.partitioned(client, &self.topic, chosen).await
+    }
+
+    /// Returns the offsets from which a search of the destination has room for a whole earlier run of `records` records.
+    async fn search_start(&self, client: &Client, records: u64) -> Result<OffsetList, Failure> {
+        let back = Position::BeforeEnd(records.saturating_add(SEARCHED_RECORDS_MIN));
+        let positions = Vec::from_iter(
+            timeline::partitions(client, &self.into).await?.into_iter().map(|partition| (partition, back)),
+        );
+        let starts = client.admin().list_offsets(&self.into, positions).await?;
+        Ok(OffsetList(starts.iter().map(|start| (start.partition, start.offset)).collect_map()))
+    }
+
+    async fn copied_records(&self, client: &Client) -> Result<CopiedRecords, Failure> {
+        if self.searched_from.is_empty() {
+            return Ok(CopiedRecords::at_end(client, &self.into).await);
+        }
+        let since = self.searched_from.parse().map_err(Failure::usage)?;
+        CopiedRecords::find(client, &self.into, &since, &self.topic).await
     }
 }
 
 impl Change for IntoTopic {
     const PATH: &'static str = "/changes/replay-into-topic";
-    const PREVIEW_TIMEOUT: Duration = DRY_RUN_TIMEOUT.saturating_mul(2);
+    const PREVIEW_TIMEOUT: Duration = DRY_RUN_TIMEOUT.saturating_mul(3);
 
     async fn preview(&mut self, context: &Arc<Context>) -> Result<Preview, Failure> {
         let client = &context.client;
-        Copy::start(client, &self.into).await?;
+        let copy = self.start_copy(client).await?;
+        self.partitioner = partitioner_name(copy.partitioner());
         if !may(context, Operation::Write, ResourceType::Topic, &self.into).await {
             return Err(Failure::failed(format!(
                 "you have no permission to produce to topic \"{}\"",
@@ -109,14 +157,28 @@ impl Change for IntoTopic {
         }
         let selection = end_in_the_past(client, self.selection()?).await?;
         Query { from: self.from, length: self.length, .. } = selection.query();
-        self.previewed = fingerprint(client, &[&self.topic, &self.into], &selection).await?.0;
+        let Opened { fingerprint, replay, has_deleted } =
+            open(client, &[&self.topic, &self.into], &selection).await?;
+        self.previewed = fingerprint;
+        replay.ranges().iter().try_for_each(|(partition, _)| copy.check_source_partition(*partition))?;
+
+        let is_searched =
+            !self.repeat && may(context, Operation::Read, ResourceType::Topic, &self.into).await;
+        self.searched_from = match is_searched {
+            true => self.search_start(client, replay.records_max()).await?.to_string(),
+            false => String::new(),
+        };
+        let copied = within_time_limit(self.copied_records(client)).await?.count_within(replay.ranges());
+        let searched = thousands(replay.records_max().saturating_add(SEARCHED_RECORDS_MIN));
+        drop(replay);
+
         let (builder, speed) = (selection.builder(client), selection.pace.speed);
         let (records, dry_run) = within_time_limit(async {
             Ok(match selection.pace.gap_max() {
                 Some(_) => builder
                     .rehearse()
                     .await
-                    .map(|it| (it.records, DryRun::exact(&self.topic, speed, &it).summary()))?,
+                    .map(|it| (it.records, DryRun::exact(&self.topic, speed, None, &it).summary()))?,
                 None => builder
                     .extent()
                     .await
@@ -127,9 +189,21 @@ impl Change for IntoTopic {
         let held = selection.held_back(context).await?;
         let effect = html! {
             (selection.held_back_notice(&held))
+            @if has_deleted { p.notice.warning { (DELETED_RECORDS) } }
             pre { (view::lines(dry_run.trim_end().as_bytes(), usize::MAX)) }
             @if self.into == self.topic {
                 p.notice.warning { (view::text(&describe_copy_into_itself(&self.topic, records))) " in this window." }
+            }
+            p { "Partitions: " @match copy.partitioner().hash() {
+                Some(hash) => { "by the key, with " (partitioner::describe(hash)) "." },
+                None => "each copy goes to the partition of its original.",
+            } }
+            @if !is_searched {
+                p.notice.warning { "The replay does not look for earlier copies, so a second run sends the records a second time." }
+            } @else if copied > 0 {
+                p.notice { "The destination has copies of " (counted(copied, "record")) " of this window. The replay skips them." }
+            } @else {
+                p.muted { "The newest " (searched) " records of each partition of the destination have no copy from this window." }
             }
             p.muted {
                 "The copies keep their keys, values and headers. They get new timestamps, \
@@ -139,7 +213,10 @@ impl Change for IntoTopic {
         Ok(Preview {
             title: format!("Replay {} into {}?", self.topic, self.into),
             effect,
-            command: Some(self.command(context, &selection)),
+            command: Some(
+                self.add_options(selection.command(context))
+                    .optional("--skip-copied", is_searched.then_some(&self.searched_from)),
+            ),
             confirmation: if records == 0 {
                 Confirmation::NothingToDo
             } else {
@@ -149,14 +226,14 @@ impl Change for IntoTopic {
     }
 
     async fn apply(self, context: &Arc<Context>) -> Result<Outcome, Failure> {
-        let destination = Destination::Topic(Box::new(Copy::start(&context.client, &self.into).await?));
+        let copy = self.start_copy(&context.client).await?;
+        let destination =
+            Destination::Topic(Box::new(copy), Box::new(self.copied_records(&context.client).await?));
         let title = format!("Replay {} into {}", self.topic, self.into);
         let selection = self.selection()?;
         let replay =
             open_same(&context.client, &[&self.topic, &self.into], &selection, &self.previewed).await?;
-        start_job(context, title, selection, replay, destination, move |context, rest| {
-            self.command(context, rest)
-        })
+        start_job(context, title, selection, replay, destination, move |command| self.add_options(command))
     }
 }
 
@@ -169,8 +246,8 @@ impl ToOrigin {
         })
     }
 
-    fn command(&self, context: &Context, selection: &Selection) -> CommandLine {
-        selection.command(context).flag("--to-origin", true).flag("--overwrite-keys", self.overwrite_keys)
+    fn add_options(&self, command: CommandLine) -> CommandLine {
+        command.flag("--to-origin", true).flag("--overwrite-keys", self.overwrite_keys)
     }
 }
 
@@ -181,8 +258,9 @@ impl Change for ToOrigin {
     async fn preview(&mut self, context: &Arc<Context>) -> Result<Preview, Failure> {
         let selection = end_in_the_past(&context.client, self.selection()?).await?;
         Query { from: self.from, length: self.length, .. } = selection.query();
-        let (previewed, mut replay) = fingerprint(&context.client, &[&self.topic], &selection).await?;
-        self.previewed = previewed;
+        let Opened { fingerprint, mut replay, has_deleted } =
+            open(&context.client, &[&self.topic], &selection).await?;
+        self.previewed = fingerprint;
         let mut sender = OriginSender::new(&context.client, true, self.overwrite_keys);
         within_time_limit(async {
             while let Some(record) = replay.next().await {
@@ -197,8 +275,11 @@ impl Change for ToOrigin {
         let held = selection.held_back(context).await?;
         Ok(Preview {
             title: format!("Send the dead letters of {} back?", self.topic),
-            effect: html! { (selection.held_back_notice(&held)) (describe_origins(&sender)) },
-            command: Some(self.command(context, &selection)),
+            effect: html! {
+                @if has_deleted { p.notice.warning { (DELETED_RECORDS) } }
+                (selection.held_back_notice(&held)) (describe_origins(&sender))
+            },
+            command: Some(self.add_options(selection.command(context))),
             confirmation: match sender.sent() {
                 0 => Confirmation::NothingToDo,
                 _ if self.overwrite_keys => Confirmation::Destructive("Send back"),
@@ -213,9 +294,7 @@ impl Change for ToOrigin {
         let title = format!("Send the dead letters of {} back", self.topic);
         let selection = self.selection()?;
         let replay = open_same(&context.client, &[&self.topic], &selection, &self.previewed).await?;
-        start_job(context, title, selection, replay, destination, move |context, rest| {
-            self.command(context, rest)
-        })
+        start_job(context, title, selection, replay, destination, move |command| self.add_options(command))
     }
 }
 
@@ -239,19 +318,26 @@ async fn end_in_the_past(client: &Client, selection: Selection) -> Result<Select
     Ok(if is_open && !has_rest { selection.with_window(Window { until: now, ..window }) } else { selection })
 }
 
-/// Opens the replay, which fixes its offsets. The text has their number and the ids of `topics`.
-async fn fingerprint(
-    client: &Client,
-    topics: &[&String],
-    selection: &Selection,
-) -> Result<(String, Replay), Failure> {
-    let replay = selection.builder(client).build().await?;
+/// A replay whose offsets are fixed.
+struct Opened {
+    replay: Replay,
+    /// The number of those offsets, and the ids of the topics.
+    fingerprint: String,
+    has_deleted: bool,
+}
+
+fn partitioner_name(partitioner: CopyPartitioner) -> String {
+    partitioner.to_possible_value().expect("no partitioner is hidden").get_name().to_owned()
+}
+
+async fn open(client: &Client, topics: &[&String], selection: &Selection) -> Result<Opened, Failure> {
+    let (replay, has_deleted) = selection::open(selection.builder(client)).await?;
     let mut text = replay.records_max().to_string();
     for name in topics {
         let described = client.admin().describe_topic_metadata(name).await;
         text += &format!(".{}", described.map_err(|error| connect::existing_topic_failure(name, error))?.id);
     }
-    Ok((text, replay))
+    Ok(Opened { replay, fingerprint: text, has_deleted })
 }
 
 /// Opens the replay, unless its records or topics differ from those of the preview.
@@ -261,8 +347,8 @@ async fn open_same(
     selection: &Selection,
     previewed: &str,
 ) -> Result<Replay, Failure> {
-    let (current, replay) = fingerprint(client, topics, selection).await?;
-    if current != previewed {
+    let Opened { fingerprint, replay, .. } = open(client, topics, selection).await?;
+    if fingerprint != previewed {
         let what = "nothing was sent: since the preview, the window's records have changed or a topic was created again";
         return Err(Failure::failed(what)
             .hint("preview it again; if records keep arriving, choose a window that ends earlier"));
@@ -320,13 +406,13 @@ fn start_job(
     selection: Selection,
     replay: Replay,
     destination: Destination,
-    command: impl FnOnce(&Context, &Selection) -> CommandLine + Send + 'static,
+    add_options: impl FnOnce(CommandLine) -> CommandLine + Send + 'static,
 ) -> Result<Outcome, Failure> {
     let shared = context.clone();
     context.jobs.start(Section::Replay, title, move |job| async move {
         let held = selection.held_back(&shared).await?.describe();
-        let summary =
-            job::run(&job, selection, replay, destination, move |rest| command(&shared, rest)).await?;
+        let command = |rest: &Continuation| add_options(selection.command_with(&shared, rest.options()));
+        let summary = job::run(&job, &selection, replay, destination, command).await?;
         Ok(held.into_iter().fold(summary, |summary, held| format!("{summary} {held} They were not sent.")))
     })
 }

@@ -1,9 +1,8 @@
 //! A position in a replay, in three numbers however many partitions the topic has.
 //!
-//! The merge always takes the oldest of the partitions' next records, and the lowest partition among equals. A record whose
-//! timestamp goes back therefore directly follows its predecessor. So records are ordered by the highest timestamp up to them,
-//! then by partition, then by offset. A lookup of that timestamp finds the first record that reaches it in each partition, so a
-//! replay that resumes reads only the records of one millisecond again.
+//! The merge always takes the partition whose next record has the earliest play time, and the lowest partition among equals. So records
+//! are ordered by the highest play time up to them, then by partition, then by offset. No record reaches that play time before the first
+//! one with such a timestamp. A replay that resumes therefore starts at a lookup of that time, and skips what it has played.
 
 use std::fmt;
 
@@ -17,7 +16,7 @@ const PASSED_HELD_SUFFIX: &str = "-held";
 /// A point between two records. Points compare in the order of the replay.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct MergePosition {
-    /// The highest timestamp so far.
+    /// The highest play time so far.
     pub clock: Timestamp,
     partition: u32,
     next_offset: u64,
@@ -41,13 +40,9 @@ impl MergePosition {
         MergePosition { clock, partition: 0, next_offset: 0 }
     }
 
-    /// Returns the point after `record`, which is the next record of the replay.
-    pub fn after(self, record: &ConsumedRecord) -> MergePosition {
-        MergePosition {
-            clock: self.clock.max(record.timestamp),
-            partition: record.partition.0,
-            next_offset: record.offset.0 + 1,
-        }
+    /// Returns the point after `record`, which the replay has returned with its clock at `play_time`.
+    pub fn after(record: &ConsumedRecord, play_time: Timestamp) -> MergePosition {
+        MergePosition { clock: play_time, partition: record.partition.0, next_offset: record.offset.0 + 1 }
     }
 }
 
@@ -68,9 +63,8 @@ impl Cursor {
         })
     }
 
-    /// Moves past `record` and returns true, unless the record was played before. The replay must start at the cursor's clock.
-    pub fn advance(&mut self, record: &ConsumedRecord) -> bool {
-        let position = self.position.after(record);
+    /// Moves to the position after a record and returns true, unless the record was played before.
+    pub fn advance(&mut self, position: MergePosition) -> bool {
         let is_new = position > self.position;
         if is_new {
             (self.position, self.played) = (position, self.played + 1);
@@ -141,7 +135,11 @@ mod tests {
             let expected = replay(&partitions, window.from);
             for _ in 0..=expected.len() {
                 let mut cursor = Cursor::parse(&text, window).expect("its own text");
-                stepped.extend(replay(&partitions, cursor.position.clock).into_iter().find(|record| cursor.advance(record)));
+                let mut clock = Timestamp::NONE;
+                stepped.extend(replay(&partitions, cursor.position.clock).into_iter().find(|record| {
+                    clock = clock.max(record.timestamp);
+                    cursor.advance(MergePosition::after(record, clock))
+                }));
                 prop_assert_eq!(cursor.played, stepped.len() as u64);
                 text = cursor.to_string();
             }

@@ -4,12 +4,13 @@ use std::sync::Arc;
 
 use axum::extract::State;
 use maud::{Markup, html};
-use quire_client::{Client, DeadLetter, Extent, PartitionIndex, Position, Speed};
+use quire_client::{Client, DeadLetter, Extent, PartitionIndex, Position, Speed, TimeRange};
 use quire_command::failure::Failure;
 use quire_command::output::counted;
+use quire_command::replay::span;
 use quire_command::time;
 
-use super::selection::{Query, Selection, Window};
+use super::selection::{self, Query, Selection, Window};
 use super::{changes, timeline};
 use crate::address;
 use crate::context::Context;
@@ -31,8 +32,9 @@ pub async fn histogram(
     let size = timeline::measure(&context.client, &selection, selection.window).await?;
     if size.records == 0 {
         let held = selection.held_back(&context).await?;
-        let next =
-            size.next.map(|next| selection.with_window(Window::new(next.0, selection.window.length_ms())));
+        let next = timeline::next_time(&context.client, &selection)
+            .await?
+            .map(|next| selection.with_window(Window::new(next.0, selection.window.length_ms())));
         return Ok(Fragment(html! {
             p.empty-window {
                 @if held.is_empty() { "This window has no records. " } @else { "This window lies behind an open transaction. " }
@@ -54,7 +56,9 @@ pub async fn extent(
 ) -> Result<Fragment, PageError> {
     let selection = query.selection(time::now())?;
     let partitions = timeline::partitions(&context.client, &selection.topic).await?;
-    let held = HeldBack::find(&selection.source(&context), partitions, Position::End).await?;
+    let held =
+        HeldBack::find(&selection.source(&context), partitions.clone(), Position::Beginning, Position::End)
+            .await?;
     let uncommitted = Query { uncommitted: Some(true), from: String::new(), ..selection.query() };
     let limit = html! {
         @if !held.is_empty() { " before " a href=(address::with_query("/replay", &uncommitted)) { "an open transaction" } }
@@ -67,6 +71,16 @@ pub async fn extent(
             html! { "The topic has no " @if records_max > 0 { "committed " } "records" (limit) "." },
         ));
     };
+    let isolation = selection.reading.isolation();
+    let [earliest, latest] = span::widen(
+        &context.client,
+        &selection.topic,
+        &partitions,
+        TimeRange::default(),
+        isolation,
+        [first, last],
+    )
+    .await?;
     let link = |window| selection.with_window(window).address("/replay", None);
     Ok(Fragment(html! {
         "The topic has at most " (counted(records_max, "record")) (limit)
@@ -75,7 +89,7 @@ pub async fn extent(
         @if first.0 < 0 { "Its first records have no timestamp, or one before 1970, and are in no window. " }
         a href=(link(Window::new(first.0, selection.window.length_ms()))) { "First" } " · "
         a href=(link(Window::ending_with(last, selection.window.length_ms()))) { "Last" } " · "
-        a href=(link(Window::covering(first, last))) { "Whole topic" }
+        a href=(link(Window::covering(earliest, latest))) { "Whole topic" }
     }))
 }
 
@@ -98,7 +112,8 @@ async fn has_dead_letters(
     partitions: Vec<PartitionIndex>,
 ) -> Result<bool, Failure> {
     let builder = selection.builder(client).speed(Speed::FlatOut).partitions(partitions);
-    let mut sample = builder.records_max(SAMPLED_RECORDS).memory_bytes(SAMPLE_BYTES).build().await?;
+    let (mut sample, _) =
+        selection::open(builder.records_max(SAMPLED_RECORDS).memory_bytes(SAMPLE_BYTES)).await?;
     while let Some(record) = sample.next().await {
         if record.is_ok_and(|record| DeadLetter::parse(&record).is_some()) {
             return Ok(true);

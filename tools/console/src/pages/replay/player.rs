@@ -8,7 +8,7 @@ use axum::extract::State;
 use axum::response::Response;
 use futures_util::stream::{self, StreamExt};
 use maud::{Markup, html};
-use quire_client::{ConsumeError, Position, Replay, Speed, Timestamp};
+use quire_client::{ConsumeError, ConsumedRecord, Replay, Speed, Timestamp};
 use quire_command::failure::Failure;
 use quire_command::output::{counted, thousands};
 use quire_command::record::filter::FilterArgs;
@@ -17,11 +17,11 @@ use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::cursor::{Cursor, MergePosition};
-use super::selection::{Query, Selection, Window};
+use super::selection::{self, Query, Selection, Window};
 use super::timeline;
 use crate::context::Context;
 use crate::live::{self, Update};
-use crate::pages::records::{COLUMNS, HeldBack, Row, RowLimiter, Undecoded, render_rows};
+use crate::pages::records::{COLUMNS, DELETED_RECORDS, HeldBack, Row, RowLimiter, Undecoded, render_rows};
 use crate::params::Params;
 use crate::view::{self, Fragment, PageError};
 
@@ -52,6 +52,7 @@ struct Player {
     /// The number of records that were left out since the last drawn row.
     gap: u64,
     held: HeldBack,
+    has_deleted: bool,
     /// Whether an earlier stream of this replay played past records that were held back.
     may_have_skipped: bool,
     undecoded: Undecoded,
@@ -85,6 +86,7 @@ pub async fn events(
         displaced: 0,
         gap: 0,
         held: HeldBack::default(),
+        has_deleted: false,
         undecoded: Undecoded::default(),
         problem: None,
     };
@@ -146,11 +148,12 @@ impl Player {
             Some(replay) => replay,
             unbuilt => {
                 self.held = self.selection.held_back(&self.context).await?;
-                let builder = self
-                    .selection
-                    .builder(&self.context.client)
-                    .from(Position::Timestamp(self.cursor.position.clock));
-                unbuilt.insert(builder.speed(Speed::FlatOut).memory_bytes(MEMORY_BYTES).build().await?)
+                let builder =
+                    self.selection.builder_from(&self.context.client, self.cursor.position.clock).await?;
+                let (replay, has_deleted) =
+                    selection::open(builder.speed(Speed::FlatOut).memory_bytes(MEMORY_BYTES)).await?;
+                self.has_deleted = has_deleted;
+                unbuilt.insert(replay)
             }
         };
         let deadline = Instant::now() + FRAME_INTERVAL;
@@ -166,7 +169,7 @@ impl Player {
                 }
                 Ok(Some(record)) => record?,
             };
-            if !self.cursor.advance(&record) {
+            if !self.cursor.advance(position_after(&record, replay, self.selection.window)) {
                 continue;
             }
             self.cursor.has_passed_held |= !self.held.is_empty();
@@ -237,7 +240,10 @@ impl Player {
             Some(Update::new("playhead", playhead(window, clock))),
             Some(Update::new(
                 "notices",
-                html! { (self.selection.held_back_notice(&self.held)) (self.skip_notice()) (self.undecoded) },
+                html! {
+                    @if self.has_deleted { p.notice.warning { (DELETED_RECORDS) } }
+                    (self.selection.held_back_notice(&self.held)) (self.skip_notice()) (self.undecoded)
+                },
             )),
             self.problem.take().map(|problem| Update::new("problem", view::failure(&problem))),
         ];
@@ -262,22 +268,26 @@ async fn read_before(
         }
         span_ms *= 16;
     }
-    let builder = selection.with_window(Window { from, until: Timestamp(end.clock.0 + 1) }).builder(client);
-    let mut replay = builder.speed(Speed::FlatOut).memory_bytes(MEMORY_BYTES).build().await?;
-    let (mut position, mut rows) = (MergePosition::before(from), VecDeque::new());
+    let builder = selection.builder_from(client, from).await?;
+    let (mut replay, _) = selection::open(builder.speed(Speed::FlatOut).memory_bytes(MEMORY_BYTES)).await?;
+    let mut rows = VecDeque::new();
     while let Some(record) = replay.next().await {
         let record = match record {
             Err(ConsumeError::UnreadableBatch { .. }) => continue,
             record => record?,
         };
-        position = position.after(&record);
-        if position > end {
+        if position_after(&record, &replay, selection.window) > end {
             break;
         }
         push_bounded(&mut rows, Row::new(&record, &source.decoder.decode(&record).await), PLAYED_ROWS);
         consume_budget().await;
     }
     render_rows(&source, rows.iter().rev().collect()).await
+}
+
+/// A record in the far future has no play time, and counts as played at the start of its window.
+fn position_after(record: &ConsumedRecord, replay: &Replay, window: Window) -> MergePosition {
+    MergePosition::after(record, replay.play_time().max(window.from))
 }
 
 /// Appends `row`, and returns whether the oldest row had to make room.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use maud::{Markup, html};
-use quire_client::{Client, Position, ReplayBuilder, Speed, Timestamp};
+use quire_client::{Client, Position, Replay, ReplayBuilder, Speed, TimeRange, Timestamp};
 use quire_command::failure::Failure;
 use quire_command::replay::speed::{parse_speed, show_speed, speed_factor};
 use quire_command::time;
@@ -45,7 +45,7 @@ pub struct Query {
     pub step: Option<bool>,
 }
 
-/// A span of time. Each partition contributes its records from the first at or after `from` to before the first at or after `until`.
+/// The records with timestamps from `from` up to, but not including, `until`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Window {
     pub from: Timestamp,
@@ -130,6 +130,10 @@ impl Window {
         Window::new(first * HOUR_MS, (last + 1 - first) * HOUR_MS)
     }
 
+    pub fn times(self) -> TimeRange {
+        TimeRange { from: Some(self.from), until: Some(self.until) }
+    }
+
     pub fn length_ms(self) -> i64 {
         self.until.0 - self.from.0
     }
@@ -197,7 +201,13 @@ impl Selection {
     /// Finds the open transactions that end the window early.
     pub async fn held_back(&self, context: &Context) -> Result<HeldBack, Failure> {
         let partitions = timeline::partitions(&context.client, &self.topic).await?;
-        HeldBack::find(&self.source(context), partitions, Position::Timestamp(self.window.until)).await
+        HeldBack::find(
+            &self.source(context),
+            partitions,
+            Position::Timestamp(self.window.from),
+            Position::Timestamp(self.window.until),
+        )
+        .await
     }
 
     pub fn held_back_notice(&self, held: &HeldBack) -> Markup {
@@ -218,15 +228,45 @@ impl Selection {
         self.pace.gap_max().into_iter().fold(builder, ReplayBuilder::max_gap)
     }
 
+    /// Returns a builder that skips most records before `clock`, and none whose play time is `clock` or later.
+    pub async fn builder_from(&self, client: &Client, clock: Timestamp) -> Result<ReplayBuilder, Failure> {
+        if clock <= self.window.from {
+            return Ok(self.builder(client));
+        }
+        let positions = timeline::partitions(client, &self.topic).await?;
+        let positions =
+            Vec::from_iter(positions.into_iter().map(|partition| (partition, Position::Timestamp(clock))));
+        let starts =
+            client.admin().list_offsets_with(&self.topic, positions, self.reading.isolation()).await?;
+        Ok(self.builder(client).start_offsets(starts.iter().map(|start| (start.partition, start.offset))))
+    }
+
     pub fn command(&self, context: &Context) -> CommandLine {
-        CommandLine::new(&context.options.choice, "replay")
-            .argument(&self.topic)
-            .option("--from", time::show(self.window.from))
-            .option("--until", time::show(self.window.until))
+        let Window { from, until } = self.window;
+        self.command_with(context, vec![("--from", time::show(from)), ("--until", time::show(until))])
+    }
+
+    /// Returns the command with these options in place of the window.
+    pub fn command_with(&self, context: &Context, range: Vec<(&str, String)>) -> CommandLine {
+        let command = CommandLine::new(&context.options.choice, "replay").argument(&self.topic);
+        range
+            .into_iter()
+            .fold(command, |command, (name, value)| command.option(name, value))
             .optional("--speed", speed_factor(self.pace.speed))
             .flag("--flat-out", self.pace.speed == Speed::FlatOut)
             .optional("--max-gap", self.pace.gap_max().map(time::format_exact))
     }
+}
+
+/// Starts a replay at the records that remain. Also returns whether records of its start were deleted.
+pub async fn open(builder: ReplayBuilder) -> Result<(Replay, bool), Failure> {
+    let mut replay = builder.build().await?;
+    let mut has_deleted = false;
+    while let Some(error) = replay.take_start_error() {
+        replay.recover(error)?;
+        has_deleted = true;
+    }
+    Ok((replay, has_deleted))
 }
 
 fn encode_speed(speed: Speed) -> String {

@@ -14,13 +14,12 @@ const BARS_MAX: usize = 60;
 /// The lookups for the bars. A window with records in many partitions has fewer bars.
 const LOOKUPS_MAX: usize = 12_000;
 
-/// The size of a window. Counts are differences of offsets, which include markers, aborted records and the gaps of compaction.
+/// The size of a window. Counts are differences of offsets, which include markers, aborted records, records of other times and
+/// the gaps of compaction.
 pub struct WindowSize {
     pub records: u64,
     /// The partitions that have records in the window.
     pub partitions: Vec<PartitionIndex>,
-    /// The timestamp of the first record after the window.
-    pub next: Option<Timestamp>,
 }
 
 /// A part of a window with its number of records.
@@ -37,17 +36,26 @@ pub async fn partitions(client: &Client, topic: &str) -> Result<Vec<PartitionInd
 
 pub async fn measure(client: &Client, selection: &Selection, window: Window) -> Result<WindowSize, Failure> {
     let all = partitions(client, &selection.topic).await?;
-    let offsets = look_up(client, selection, &all, &[window.from, window.until]).await?;
-    let mut size = WindowSize { records: 0, partitions: Vec::new(), next: None };
-    for ends in offsets.chunks_exact(2) {
-        let records = count_between(ends);
-        size.records += records;
-        size.partitions.extend((records > 0).then_some(ends[0].partition));
-        size.next = size.next.into_iter().chain(ends[1].timestamp).min();
+    let ranges = client
+        .admin()
+        .list_time_range(&selection.topic, all, window.times(), selection.reading.isolation())
+        .await?;
+    let mut size = WindowSize { records: 0, partitions: Vec::new() };
+    for range in ranges.iter().filter(|range| !range.offsets.is_empty()) {
+        size.records += range.offsets.end.since(range.offsets.start);
+        size.partitions.push(range.partition);
     }
     Ok(size)
 }
 
+/// Returns the timestamp of the first record after the window.
+pub async fn next_time(client: &Client, selection: &Selection) -> Result<Option<Timestamp>, Failure> {
+    let all = partitions(client, &selection.topic).await?;
+    let found = look_up(client, selection, &all, &[selection.window.until]).await?;
+    Ok(found.iter().filter_map(|first| first.timestamp).min())
+}
+
+/// A late record counts in the bar of its neighbours, so the bars are exact only where timestamps rise.
 pub async fn count_bars(
     client: &Client,
     selection: &Selection,
@@ -72,7 +80,7 @@ pub fn histogram(selection: &Selection, bars: &[Bar]) -> Markup {
             @for (index, bar) in bars.iter().enumerate() {
                 @let height = if bar.records == 0 { 0 } else { 4 + 90 * bar.records / highest };
                 a href=(selection.address("/replay", Some(Cursor::before(bar.from)))) tabindex="-1" {
-                    title { (time::show(bar.from)) ": " @if bar.records > 0 { "at most " } (counted(bar.records, "record")) }
+                    title { (time::show(bar.from)) ": " @if bar.records > 0 { "about " } (counted(bar.records, "record")) }
                     rect.column x=(index) width="1" height="100" {}
                     rect.bar x={ (index) ".08" } y=(100 - height) width="0.84" height=(height) {}
                 }

@@ -55,6 +55,9 @@ impl Change for ChangeSetting {
                 record_loss::value_after_reset(&admin, &topic, key).await,
             ),
         };
+        if settings::is_refused_by_protection(&topic, key, new.as_deref()) {
+            lookup::check_unprotected(&topic)?;
+        }
         let is_destructive = may_delete_records(
             key,
             old,

@@ -38,6 +38,7 @@ impl Change for DeleteTopic {
     async fn preview(&mut self, context: &Arc<Context>) -> Result<Preview, Failure> {
         let described = context.client.admin().describe_topic_at_leaders(&self.topic).await;
         let topic = described.map_err(|error| connect::existing_topic_failure(&self.topic, error))?;
+        lookup::check_unprotected(&topic)?;
         self.topic_id = topic.id.to_string();
         let command = CommandLine::new(&context.options.choice, "topic delete").argument(&self.topic);
         let kept_for = context.client.admin().list_deleted_topics().await.unwrap_or_default().undelete_time;

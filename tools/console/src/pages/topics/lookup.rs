@@ -3,6 +3,8 @@
 use quire_client::TopicDescription;
 use quire_command::connect;
 use quire_command::failure::Failure;
+use quire_command::topic::settings;
+use quire_protocol::topic_config::DELETION_PROTECTION;
 
 use crate::context::Context;
 
@@ -21,4 +23,13 @@ pub async fn describe_same(context: &Context, name: &str, id: &str) -> Result<To
         return Err(Failure::failed(what).hint("load the page again to see the new topic"));
     }
     Ok(topic)
+}
+
+/// Fails if the brokers would refuse to delete the topic's records, so that no preview promises it.
+pub fn check_unprotected(topic: &TopicDescription) -> Result<(), Failure> {
+    if !settings::is_protected(topic) {
+        return Ok(());
+    }
+    Err(Failure::failed(format!("topic \"{}\" is protected against deletion", topic.name))
+        .hint(format!("first turn off {DELETION_PROTECTION} in its settings")))
 }

@@ -14,6 +14,7 @@ mod settings;
 mod trim;
 mod undelete;
 
+pub use self::undelete::offer as offer_undeletion;
 use axum::routing::get;
 use maud::{Markup, html};
 use quire_command::output::counted;

@@ -14,6 +14,7 @@ use quire_command::failure::Failure;
 use quire_command::flags::HeaderArg;
 use quire_command::output;
 use quire_command::output::advise;
+use quire_command::partitioner;
 use quire_command::schema::RecordPart;
 use quire_protocol::batch::Header;
 use quire_protocol::command;
@@ -46,6 +47,8 @@ pub struct ProduceRecord {
     headers: String,
     partition: Option<u32>,
     tombstone: bool,
+    /// The key's partition, as the preview has found it.
+    key_partition: Option<u32>,
 }
 
 pub async fn page(State(context): State<Arc<Context>>, Path(name): Path<String>) -> Result<Page, PageError> {
@@ -152,15 +155,26 @@ impl Change for ProduceRecord {
                 SendError::UnknownPartition { topic: self.topic.clone(), partition, partitions }.into()
             );
         }
+        let hash = match (self.partition, &record.key) {
+            (None, Some(_)) => {
+                Some(partitioner::find(&context.client, &self.topic).await?.hash().ok_or_else(|| {
+                    partitioner::unknown_failure(&self.topic)
+                        .hint("enter the partition; a search for the key shows where its records are")
+                })?)
+            }
+            _ => None,
+        };
+        self.key_partition =
+            hash.zip(record.key.as_ref()).map(|(hash, key)| hash.partition(key, partitions).0);
         let effect = html! {
             @if record.key.is_some() { (warn_of_schema(context, &self.topic, RecordPart::Key).await) }
             @if record.value.is_some() { (warn_of_schema(context, &self.topic, RecordPart::Value).await) }
             dl.draft {
                 dt { "Partition" }
-                dd { @match (self.partition, &record.key) {
-                    (Some(partition), _) => (partition),
-                    (None, Some(_)) => span.muted { "chosen by the key" },
-                    (None, None) => span.muted { "any" },
+                dd { @match (self.partition.or(self.key_partition), hash) {
+                    (Some(partition), Some(hash)) => { (partition) " " span.muted { "chosen by the key: " (partitioner::describe(hash)) } },
+                    (Some(partition), None) => (partition),
+                    (None, _) => span.muted { "any" },
                 } }
                 dt { "Key" }
                 dd { @match &record.key { Some(key) => code { (view::line(key, PREVIEW_CHARS_MAX)) }, None => span.muted { "none" } } }
@@ -195,7 +209,7 @@ impl Change for ProduceRecord {
         let record = self.record()?;
         refresh_cached_topic(context, &self.topic).await?;
         let producer = context.client.producer().delivery_timeout(DELIVERY_TIMEOUT).build();
-        let sent = match self.partition {
+        let sent = match self.partition.or(self.key_partition) {
             Some(partition) => producer.send_to(&self.topic, PartitionIndex(partition), record).await,
             None => producer.send(&self.topic, record).await,
         };
@@ -224,7 +238,7 @@ async fn warn_of_schema(context: &Context, topic: &str, part: RecordPart) -> Mar
     }
 }
 
-/// The client caches a topic for minutes, and an old partition count would send a key to another partition than the command does.
+/// The client caches a topic for minutes, and would not know a partition that was added since.
 /// Listing an offset of the last partition replaces a cached topic that has grown or was created again.
 async fn refresh_cached_topic(context: &Context, name: &str) -> Result<(), Failure> {
     let last =

@@ -10,8 +10,9 @@ use quire_command::connect;
 use quire_command::failure::Failure;
 use quire_command::output::{self, counted, thousands};
 use quire_command::topic::replicas::ReplicaPlan;
-use quire_command::topic::settings::{MIN_IN_SYNC, setting_of};
+use quire_command::topic::settings::{MIN_IN_SYNC, has_key_index, setting_of};
 use quire_protocol::limits;
+use quire_protocol::topic_config::KEY_INDEX;
 use serde::{Deserialize, Serialize};
 
 use super::{lookup, plan_table};
@@ -72,6 +73,14 @@ impl Change for AddPartitions {
         if wanted <= count {
             let what = format!("\"{}\" has {} already", self.topic, counted(count, "partition"));
             return Err(Failure::usage(what).hint("give a larger number: partitions cannot be removed"));
+        }
+        if has_key_index(&topic) {
+            let what = format!(
+                "\"{}\" has a key index, so it cannot get more partitions: its keys would move",
+                self.topic
+            );
+            return Err(Failure::failed(what)
+                .hint(format!("to add them anyway, first turn off {KEY_INDEX} in its settings")));
         }
         let command = CommandLine::new(&context.options.choice, "topic alter").argument(&self.topic);
         Ok(Preview {

@@ -74,6 +74,24 @@ pub async fn page(State(context): State<Arc<Context>>) -> Result<Page, PageError
     Ok(Page::new(Section::Topics, TITLE, body))
 }
 
+/// Returns the page for the address of a topic that does not exist, if a deleted one had that name.
+pub async fn offer(context: &Context, name: &str) -> Option<Page> {
+    let deleted = context.client.admin().list_deleted_topics().await.ok()?;
+    let topic =
+        deleted.topics.iter().filter(|topic| topic.name == name).max_by_key(|topic| topic.deleted_at)?;
+    let body = html! {
+        (view::heading(view::text(name), html! {}))
+        section.panel.padded {
+            p {
+                "This topic was deleted at " (view::timestamp(topic.deleted_at)) " UTC. It is among the "
+                a href=(PATH) { "deleted topics" } " until " (view::timestamp(topic.expires_at)) "."
+            }
+            (change::button(context, &UndeleteTopic { topic_id: topic.id.to_string(), ..Default::default() }, "Undelete"))
+        }
+    };
+    Some(Page::new(Section::Topics, name, body))
+}
+
 pub(super) async fn find_deleted(context: &Context, id: &str) -> Result<DeletedTopic, Failure> {
     let mut deleted = context.client.admin().list_deleted_topics().await?.topics.into_iter();
     deleted
@@ -125,7 +143,10 @@ fn render_newcomer(context: &Context, topic: &UndeletedTopic) -> Markup {
     let Some(newcomer) = &topic.set_aside else { return html! {} };
     let command =
         CommandLine::new(&context.options.choice, "replay").argument(newcomer).option("--into", &topic.name);
-    let command = command.flag("--flat-out", true).option("--skip-copied", undeletion::replay_offsets(topic));
+    let command = command
+        .flag("--flat-out", true)
+        .flag("--keep-newer-keys", true)
+        .option("--skip-copied", undeletion::replay_offsets(topic));
     let body = html! {
         .padded {
             p {

@@ -5,23 +5,25 @@
 //!
 //! Compaction removes copies, so in a compacted topic each key's newest copy also stands for the key's earlier records.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::fmt;
+use std::ops::Range;
 use std::str::FromStr;
 
 use quire_client::{
-    Client, ConsumeError, ConsumedRecord, Error, ErrorCode, IsolationLevel, PartitionIndex, PartitionOffset,
-    Position, Timestamp, TopicDescription,
+    Client, ConsumeError, ConsumedRecord, Error, ErrorCode, IsolationLevel, Offset, PartitionIndex,
+    PartitionOffset, Position, Timestamp, TopicDescription,
 };
-use quire_command::failure::Failure;
-use quire_command::offset_list::OffsetList;
-use quire_command::replay::copy::{CopyProgress, OFFSET_HEADER, PARTITION_HEADER, TOPIC_HEADER};
-use quire_command::time;
 use quire_protocol::CollectBTree;
+
+use super::copy::{CopyProgress, OFFSET_HEADER, PARTITION_HEADER, TOPIC_HEADER};
+use crate::failure::Failure;
+use crate::offset_list::OffsetList;
+use crate::time;
 
 /// The place in the destination at which the search for copies starts.
 #[derive(Debug, Clone)]
-pub(super) enum SearchStart {
+pub enum SearchStart {
     /// Other partitions are read from their beginning.
     Offsets(OffsetList),
     /// Only copies with this timestamp or a later one count.
@@ -30,11 +32,13 @@ pub(super) enum SearchStart {
 
 /// The source records that the destination has.
 #[derive(Debug, Default)]
-pub(super) struct CopiedRecords {
+pub struct CopiedRecords {
     /// One bit for each offset, by partition and by the offset divided by 64.
     bits: HashMap<(PartitionIndex, u64), u64>,
     /// Each key's newest copy in each partition that has one; `None` unless the destination is compacted.
     newest: Option<HashMap<Vec<u8>, Vec<NewestCopy>>>,
+    /// The keys of a compacted destination that have another record than a copy after the search's start.
+    rewritten_keys: HashSet<Vec<u8>>,
     /// The destination's end before the copies; `None` if a later run cannot search there.
     since: Option<SearchStart>,
 }
@@ -48,7 +52,7 @@ struct NewestCopy {
 
 impl CopiedRecords {
     /// Returns no records, and keeps the destination's end for a later run.
-    pub(super) async fn at_end(client: &Client, into: &str) -> CopiedRecords {
+    pub async fn at_end(client: &Client, into: &str) -> CopiedRecords {
         // The replay itself needs only the permission to produce, so a failed lookup does not stop it.
         let Ok(topic) = client.admin().describe_topic_metadata(into).await else {
             return CopiedRecords::default();
@@ -67,7 +71,10 @@ impl CopiedRecords {
     }
 
     /// Reads the destination from `since` to its end.
-    pub(super) async fn find(
+    ///
+    /// # Errors
+    /// If the destination cannot be read, or no longer has the offsets of `since`.
+    pub async fn find(
         client: &Client,
         into: &str,
         since: &SearchStart,
@@ -87,8 +94,15 @@ impl CopiedRecords {
         };
 
         let mut consumer = consumer.build().await.map_err(search_failure)?;
+        while let Some(error) = consumer.take_start_error() {
+            match error {
+                ConsumeError::TimeOutOfRange { .. } => consumer.recover(error).map_err(search_failure)?,
+                error => return Err(search_failure(error)),
+            }
+        }
+
         let newest = is_compacted(&topic).then(HashMap::new);
-        let mut copied = CopiedRecords { bits: HashMap::new(), newest, since: Some(since) };
+        let mut copied = CopiedRecords { newest, since: Some(since), ..CopiedRecords::default() };
         while let Some(copy) = consumer.try_next().await.map_err(search_failure)? {
             // Another producer's later timestamp can make the read start before the copies of an unrelated replay.
             if time_min.is_none_or(|time| copy.timestamp >= time) {
@@ -98,8 +112,24 @@ impl CopiedRecords {
         Ok(copied)
     }
 
+    /// Returns whether a copy of this record would replace a value that was written to a compacted destination after the search's start.
+    pub fn has_newer_value(&self, record: &ConsumedRecord) -> bool {
+        record.key.as_deref().is_some_and(|key| self.rewritten_keys.contains(key))
+    }
+
+    /// Counts the copies of the records in these ranges.
+    pub fn count_within(&self, ranges: &[(PartitionIndex, Range<Offset>)]) -> u64 {
+        let ranges: HashMap<_, _> = ranges.iter().cloned().collect();
+        let count = |((partition, word), bits): (&(PartitionIndex, u64), &u64)| {
+            let offsets = (0..64).filter(|bit| bits & (1 << bit) != 0).map(|bit| Offset(word * 64 + bit));
+            offsets.filter(|offset| ranges.get(partition).is_some_and(|range| range.contains(offset))).count()
+                as u64
+        };
+        self.bits.iter().map(count).sum()
+    }
+
     /// Returns whether the destination has this record. Call it once for each record, in order, and send the record if it returns `false`.
-    pub(super) fn should_skip(&mut self, record: &ConsumedRecord) -> bool {
+    pub fn should_skip(&mut self, record: &ConsumedRecord) -> bool {
         let offset = record.offset.0;
         let (Some(newest), Some(key)) = (&mut self.newest, record.key.as_deref()) else {
             let bits = self.bits.get(&(record.partition, offset / 64));
@@ -116,7 +146,7 @@ impl CopiedRecords {
     }
 
     /// Returns the place from which a run that continues after `progress` must read the destination.
-    pub(super) fn search_start(&self, progress: &CopyProgress) -> Option<SearchStart> {
+    pub fn search_start(&self, progress: &CopyProgress) -> Option<SearchStart> {
         let mut since = self.since.clone()?;
         // The copies of an earlier run lie before those of this one, and the next run may need them too.
         if let SearchStart::Offsets(offsets) = &mut since
@@ -127,9 +157,14 @@ impl CopiedRecords {
         Some(since)
     }
 
-    /// Adds a record of the destination, if it is a copy from `topic`.
+    /// Adds a record of the destination, which may be a copy from `topic`.
     fn add(&mut self, copy: &ConsumedRecord, topic: &str) {
-        let Some((source, source_offset)) = origin_in(topic, copy) else { return };
+        let Some((source, source_offset)) = origin_in(topic, copy) else {
+            if let (Some(_), Some(key)) = (&self.newest, &copy.key) {
+                self.rewritten_keys.insert(key.to_vec());
+            }
+            return;
+        };
         *self.bits.entry((source, source_offset / 64)).or_default() |= 1u64 << (source_offset % 64);
 
         if let (Some(newest), Some(key)) = (&mut self.newest, &copy.key) {

@@ -1,0 +1,140 @@
+//! Finds where the records of a time range end, and whether some of them were deleted.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use quire_protocol::TimeRange;
+use quire_protocol::batch::{BatchHeader, Records};
+use quire_protocol::frame;
+use quire_protocol::ids::{Offset, Timestamp};
+
+use super::{LogReader, Residency, Result, SegmentView};
+use crate::error::ReadError;
+use crate::frames::{FrameCursor, WalkError};
+use crate::segment::Segment;
+use crate::timestamps::Spans;
+
+const READ_CHUNK_BYTES: u64 = 256 * 1024;
+
+impl LogReader {
+    /// Returns the offset after the last record among `offsets` whose timestamp is in `times`; `None` if there is none. Aborted records
+    /// count. Blocks on the disk, and reads the records whose lowest timestamp is not known yet.
+    ///
+    /// # Errors
+    /// If data that may hold such a record is damaged or unreadable.
+    pub fn end_of_times(&self, times: TimeRange, offsets: Range<Offset>) -> Result<Option<Offset>> {
+        let segments = self.shared.segments();
+        for segment in segments.iter().rev().take_while(|segment| segment.end() > offsets.start) {
+            if segment.base_offset() >= offsets.end || Some(segment.timestamp_bound()) < times.from {
+                continue;
+            }
+            let found = self.end_of_times_in(segment, times, &offsets);
+            if self.was_replaced(segment, &found) {
+                return self.end_of_times(times, offsets);
+            }
+            match found {
+                // Retention has deleted this segment meanwhile, and so all earlier ones.
+                Err(ReadError::OutOfRange { .. }) => break,
+                Ok(None) => {}
+                found => return found,
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns whether a record before the log start had this timestamp or a later one. `None` if that is unknown, because another
+    /// replica or an earlier release has deleted the records. Blocks on the disk.
+    ///
+    /// # Errors
+    /// If the first segment is damaged or unreadable.
+    pub fn has_deleted_since(&self, time: Timestamp) -> Result<Option<bool>> {
+        let segments = self.shared.segments();
+        let log_start = self.log_start();
+        let Some(first) = segments.first() else { return Ok((log_start == Offset::ZERO).then_some(false)) };
+        let in_segments = self.shared.deleted_times().map(|deleted| deleted.highest >= time);
+        if first.base_offset() >= log_start {
+            return Ok(if log_start == Offset::ZERO { Some(false) } else { in_segments });
+        }
+
+        // A trim leaves its newest records in the first segment.
+        let view = SegmentView::new(&self.shared, first, Residency::Any)?;
+        let found = view.first_at_time(time, first.base_offset(), Offset::MAX)?;
+        Ok(Some(in_segments == Some(true) || found.is_some_and(|(offset, _)| offset < log_start)))
+    }
+
+    fn end_of_times_in(
+        &self,
+        segment: &Arc<Segment>,
+        times: TimeRange,
+        offsets: &Range<Offset>,
+    ) -> Result<Option<Offset>> {
+        let until = times.until.unwrap_or(Timestamp(i64::MAX));
+        let mut position = u64::MAX;
+        loop {
+            let Some(span) = segment.spans().last_with_earlier(until, position) else { return Ok(None) };
+            position = span.start;
+
+            let view = SegmentView::new(&self.shared, segment, Residency::Any)?;
+            let read = view.read_span(span, times, offsets)?;
+            segment.spans().refine(read.spans);
+            if read.end.is_some() || read.first_offset <= offsets.start {
+                return Ok(read.end);
+            }
+        }
+    }
+}
+
+struct ReadSpan {
+    spans: Spans,
+    first_offset: Offset,
+    /// The offset after the last wanted record.
+    end: Option<Offset>,
+}
+
+impl SegmentView<'_> {
+    fn read_span(&self, span: Range<u64>, times: TimeRange, offsets: &Range<Offset>) -> Result<ReadSpan> {
+        let mut read =
+            ReadSpan { spans: Spans::starting_at(span.start), first_offset: Offset::MAX, end: None };
+        let mut walk = FrameCursor::new(self, span.start..span.end.min(self.end), READ_CHUNK_BYTES);
+        let mut next = self.segment.base_offset();
+        loop {
+            let (_, frame, bytes) = match walk.next_frame(self.shared.seed) {
+                Ok(Some(found)) => found,
+                Ok(None) => return Ok(read),
+                Err(WalkError::Read(error)) => return Err(error),
+                Err(WalkError::Frame { position, error }) => {
+                    return Err(self.corruption_error(next, position, error));
+                }
+            };
+            next = frame.next_offset();
+            read.first_offset = read.first_offset.min(frame.base_offset);
+
+            let mut lowest = Timestamp(i64::MAX);
+            each_timestamp(&bytes.slice(frame::HEADER_LEN..), |offset, timestamp| {
+                lowest = lowest.min(timestamp);
+                if offsets.contains(&offset) && times.contains(timestamp) {
+                    read.end = Some(Offset(offset.0 + 1));
+                }
+            });
+            read.spans.push(frame.frame_len() as u64, Some(lowest));
+        }
+    }
+}
+
+/// Passes the offset and timestamp of each record of a checked batch to `each`. Markers have no records.
+fn each_timestamp(batch: &Bytes, mut each: impl FnMut(Offset, Timestamp)) {
+    let header = BatchHeader::parse(batch).expect("the frame's check parsed it");
+    if header.is_control {
+        return;
+    }
+    let read = Records::open(&header, batch).and_then(|mut records| {
+        records.try_for_each(|record| record.map(|record| each(record.offset, record.timestamp)))
+    });
+
+    // Malformed records count with the header's two timestamps, so that a consumer of those times reaches them and reports them.
+    if read.is_err() {
+        each(header.last_offset(), header.base_timestamp);
+        each(header.last_offset(), header.max_timestamp);
+    }
+}

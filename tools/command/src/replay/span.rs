@@ -1,0 +1,49 @@
+//! Checks whether the ends of the partitions show a replay's whole span of time.
+
+use quire_client::{Client, Error, IsolationLevel, PartitionIndex, TimeRange, Timestamp};
+
+/// Timestamps that are so far outside the ends of the partitions change no estimate (ms).
+const TOLERANCE_MS: i64 = 1000;
+
+/// Returns `first` and `last`, moved outwards until these partitions have no record of `times` before or after them. The result may be up
+/// to four times too wide.
+///
+/// # Errors
+/// If a lookup fails.
+pub async fn widen(
+    client: &Client,
+    topic: &str,
+    partitions: &[PartitionIndex],
+    times: TimeRange,
+    isolation: IsolationLevel,
+    [first, last]: [Timestamp; 2],
+) -> Result<[Timestamp; 2], Error> {
+    let has_records = |from: Timestamp, until: Timestamp| async move {
+        let from = times.from.map_or(from, |limit| limit.max(from));
+        let until = times.until.map_or(until, |limit| limit.min(until));
+        if from >= until {
+            return Ok(false);
+        }
+        let range = TimeRange { from: Some(from), until: Some(until) };
+        let found = client.admin().list_time_range(topic, partitions.to_vec(), range, isolation).await?;
+        Ok::<_, Error>(found.iter().any(|found| !found.offsets.is_empty()))
+    };
+
+    let mut before: i64 = 0;
+    while has_records(Timestamp(0), Timestamp(first.0.saturating_sub(before))).await? {
+        before = before.saturating_mul(4).max(TOLERANCE_MS);
+    }
+    let mut after: i64 = 0;
+    while has_records(Timestamp(last.0.saturating_add(after).saturating_add(1)), Timestamp(i64::MAX)).await? {
+        after = after.saturating_mul(4).max(TOLERANCE_MS);
+    }
+    Ok([
+        Timestamp(first.0.saturating_sub(before).max(first.0.min(0))),
+        Timestamp(last.0.saturating_add(after)),
+    ])
+}
+
+/// Returns whether [`widen`] has left both times about where they were.
+pub fn is_unchanged(ends: [Timestamp; 2], widened: [Timestamp; 2]) -> bool {
+    ends.iter().zip(widened).all(|(end, widened)| end.0.abs_diff(widened.0) <= TOLERANCE_MS as u64)
+}

@@ -1,0 +1,65 @@
+//! Commands and forms find and write a key where the topic's own producers put it.
+
+use std::collections::BTreeSet;
+
+use crate::dev_console::{Browser, read_all};
+use crate::support::{Dev, words};
+
+const KEYS: u32 = 30;
+
+fn keyed(value: &str) -> String {
+    (0..KEYS).map(|number| format!("key-{number}={value}\n")).collect()
+}
+
+/// Returns each key with each partition that has it.
+fn places(dev: &Dev, topic: &str) -> BTreeSet<String> {
+    dev.home.stdout(&["consume", topic, "--format", "%k %p\\n"]).lines().map(str::to_owned).collect()
+}
+
+#[test]
+fn every_way_to_write_or_find_a_key_follows_the_topic() {
+    let dev = Dev::start();
+    let browser = Browser::sign_in(&dev);
+    for hash in ["crc32", "fnv1a"] {
+        let run = |line: &str| dev.home.stdout(&words(&line.replace("TOPIC", hash)));
+        run("topic create TOPIC TOPIC-copy --partitions 6 --config key.index.enable=true");
+        dev.home.run_with_stdin(
+            &["produce", hash, "--key-separator", "=", "--partitioner", hash],
+            keyed("first"),
+        );
+        let original = places(&dev, hash);
+
+        dev.home.run_with_stdin(&["produce", hash, "--key-separator", "="], keyed("second"));
+        for key in (0..6).map(|number| format!("key-{number}")) {
+            assert_eq!(run(&format!("get TOPIC {key} --history --format %s,")), "first,second,");
+            let create = format!("produce {hash} --key {key} --value again --if-key-offset none");
+            dev.home.quire(&words(&create)).assert().failure();
+        }
+        run("replay TOPIC --flat-out --into TOPIC-copy");
+        assert_eq!(places(&dev, &format!("{hash}-copy")), original);
+
+        let preview = read_all(browser.send(
+            "POST",
+            "/changes/produce-record",
+            &format!("topic={hash}&key=key-7&value=third"),
+        ));
+        let partition =
+            original.iter().find_map(|place| place.strip_prefix("key-7 ")).expect("it was written");
+        assert!(preview.contains(&format!("<dd>{partition} ")), "{preview}");
+        assert_eq!(places(&dev, hash), original);
+    }
+}
+
+#[test]
+fn keys_of_an_unknown_partitioner_are_found_and_never_guessed() {
+    let dev = Dev::start();
+    dev.home.stdout(&words("topic create t --partitions 6 --config key.index.enable=true"));
+    dev.home.run_with_stdin(&words("produce t --key-separator = --partition 4"), keyed("first"));
+
+    assert_eq!(dev.home.stdout(&words("get t key-3 --format %p")), "4");
+    let refusal = dev.home.expect_failure(&words("produce t --key key-3 --value second"), 2);
+    assert!(refusal.contains("--partition N"), "{refusal}");
+    dev.home.quire(&words("produce t --key key-3 --value second --if-key-offset none")).assert().failure();
+    dev.home.stdout(&words("produce t --key key-3 --value second --if-key-offset 3"));
+    assert_eq!(dev.home.stdout(&words("get t key-3 --format %p:%s")), "4:second");
+}
