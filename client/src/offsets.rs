@@ -79,7 +79,8 @@ pub(crate) struct LookupDetails {
     /// No record from here on is in the time range; `None` if such a record can be anywhere.
     pub times_end: Option<Offset>,
     pub has_deleted_times: bool,
-    pub key_hashes: KeyHashCounts,
+    /// `None` if the leader could not read its log, or is of a release that does not count.
+    pub key_hashes: Option<KeyHashCounts>,
 }
 
 impl From<Position> for Lookup {
@@ -525,15 +526,14 @@ fn decode_offset(
     };
 
     let per_hash = |counts: Vec<u32>| counts.first_chunk().copied().unwrap_or_default();
-    let key_hashes = answer.key_hashes.unwrap_or_default();
     let details = LookupDetails {
         times_end: answer.times_end.map(Offset),
         has_deleted_times: answer.has_deleted_times,
-        key_hashes: KeyHashCounts {
-            keys: key_hashes.keys,
-            fitting: per_hash(key_hashes.fitting),
-            fitting_after_growth: per_hash(key_hashes.fitting_after_growth),
-        },
+        key_hashes: answer.key_hashes.map(|counts| KeyHashCounts {
+            keys: counts.keys,
+            fitting: per_hash(counts.fitting),
+            fitting_after_growth: per_hash(counts.fitting_after_growth),
+        }),
     };
     let timestamp = (answer.timestamp != Timestamp::NONE.0).then_some(Timestamp(answer.timestamp));
     let stable = answer.last_stable_offset.filter(|_| isolation == IsolationLevel::ReadCommitted);

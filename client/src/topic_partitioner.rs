@@ -20,7 +20,7 @@ const GROWTH_KEYS_MIN: u32 = 8;
 const RETRY_LIMITS: RetryLimits =
     RetryLimits { time_max: Duration::from_secs(30), partial_after: Some(Duration::from_secs(2)) };
 
-/// What a topic's newest keys show of its producers' partitioner. Returned by [`Client::topic_partitioner`].
+/// The partitioner of a topic's producers, judged by its newest keys. Returned by [`Client::topic_partitioner`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TopicPartitioner {
     partitions: u32,
@@ -51,10 +51,10 @@ impl Client {
                 offsets::list_with_warnings(RETRY_LIMITS, self, topic, &asked, isolation).await?;
             let has_response = found.counts.keys > 0 || answers.iter().any(Result::is_ok);
             for answer in answers {
-                match answer {
-                    Ok(answer) => found.counts.add(&answer.details.key_hashes),
+                match answer.map(|answer| answer.details.key_hashes) {
+                    Ok(Some(counts)) => found.counts.add(&counts),
                     Err(error) if !has_response => return Err(error.into_error(&known)),
-                    Err(_) => found.is_complete = false,
+                    Ok(None) | Err(_) => found.is_complete = false,
                 }
             }
             round *= 8;
@@ -75,14 +75,14 @@ impl TopicPartitioner {
     }
 
     /// Returns the hash for a new record: [`KeyHash::Murmur2`] if nothing speaks against it. Returns `None` if no hash fits nine of ten
-    /// keys, as with a custom partitioner, or with producers that use different ones.
+    /// keys, as with a custom partitioner, or with producers that use different ones. A single stray key is always tolerated.
     pub fn hash(&self) -> Option<KeyHash> {
         let KeyHashCounts { keys, fitting, fitting_after_growth } = self.counts;
         let best = |fitting: [u32; 3]| {
             // Of equal maxima, `max_by_key` returns the last.
             let (hash, count) =
                 KeyHash::ALL.into_iter().zip(fitting).rev().max_by_key(|(_, count)| *count)?;
-            (u64::from(count) * 10 >= u64::from(keys) * 9).then_some(hash)
+            (keys.saturating_sub(count) <= (keys / 10).max(1)).then_some(hash)
         };
         let after_growth =
             best(fitting_after_growth).filter(|hash| *hash == KeyHash::Murmur2 || keys >= GROWTH_KEYS_MIN);

@@ -142,7 +142,10 @@ test("a stopped copy names the command that completes it, and dead letters retur
   assert.deepEqual(await values("copy"), []);
   await previewCopy("small");
   await confirm(page);
-  await page.getByText("had read the window up to 2013-06-13T08:55:00Z").waitFor();
+  await page.getByText(/before it, 6 records acknowledged by "small", 1 failed/).waitFor();
+  await cluster.quire("topic", "alter", "small", "--config", "max.message.bytes=100000");
+  await cluster.shell(await page.locator(".command code").innerText());
+  assert.deepEqual(await values("small"), await values("orders"));
 
   const letter = (/** @type {string} */ topic, /** @type {string} */ value) => {
     const origin = { topic, partition: "2", offset: "0", timestamp: `${START}`, group: "billing", attempts: "3", error: HOSTILE };
@@ -165,4 +168,47 @@ test("a stopped copy names the command that completes it, and dead letters retur
   assert.equal(await returned(), 1);
   await assert.rejects(cluster.shell(command), /1 dead letter sent back, 1 failed/);
   assert.equal(await returned(), 2);
+});
+
+test("the typed hour of late records is copied exactly, once, and into the partitions of its keys", async (t) => {
+  const cluster = await Cluster.start(t);
+  await cluster.quire("topic", "create", "late", "copy", "--partitions", "3");
+  // The records of three hours arrive in a scrambled order.
+  const records = Array.from({ length: 180 }, (_, index) =>
+    ({ key: `k${index}`, value: `v${index}`, timestamp: START + ((index * 77) % 180) * 60_000 }));
+  await cluster.shell("quire produce late -i ndjson --partitioner crc32", records.map((record) => JSON.stringify(record)).join("\n"));
+  const places = async (/** @type {string[]} */ ...selection) =>
+    (await cluster.json("consume", ...selection)).map(({ key, partition }) => `${key} ${partition}`).sort();
+  const expected = await places("late", "--from", "2013-06-13T09:00Z", "--until", "2013-06-13T10:00Z");
+  const inHour = records.filter(({ timestamp }) => Math.floor((timestamp - START) / 3_600_000) === 1);
+  assert.deepEqual(expected.map((place) => place.split(" ")[0]).sort(), inHour.map(({ key }) => key).sort());
+
+  const page = await signIn(t, (await cluster.console()).link);
+  for (const outcome of ['60 records acknowledged by "copy".', "60 copied before."]) {
+    await page.goto("/replay?topic=late&from=2013-06-13T08:00Z");
+    await page.getByLabel("From (UTC)").fill("2013-06-13T09:00Z");
+    await page.getByLabel("Destination").fill(" copy ");
+    await page.keyboard.press("Enter");
+    await page.locator("dialog[open]").getByText("with crc32").waitFor();
+    await confirm(page);
+    await page.getByText(outcome).waitFor();
+    assert.deepEqual(await places("copy"), expected);
+  }
+
+  await page.goto("/topics/late");
+  await page.getByLabel("From").fill("2013-06-13T09:00Z");
+  await page.getByLabel("Until").fill("2013-06-13T10:00Z");
+  const link = page.getByRole("link", { name: "NDJSON" });
+  await link.dispatchEvent("contextmenu");
+  assert.match((await link.getAttribute("href")) ?? "", /from=2013-06-13T09%3A00Z&until=2013-06-13T10%3A00Z/);
+  await page.getByRole("button", { name: "Search" }).click();
+  await waitForRows(page, 50);
+
+  await page.goto("/topics/late?tail=true");
+  await page.getByText("Waiting for new records.").waitFor();
+  await cluster.quire("produce", "late", "new");
+  await page.locator("tr.record a").first().click();
+  await page.waitForURL(/\/records\//);
+  await page.goBack();
+  await waitForRows(page, 1);
 });

@@ -91,13 +91,24 @@ async fn print_records(
     selection: &RecordSelection,
 ) -> Result<Exit, Failure> {
     let read_failure = |error| connect::existing_topic_failure(&args.topic, error);
-    let candidates = match args.partition {
-        Some(partition) => vec![PartitionIndex(partition)],
-        None => partitioner::find(client, &args.topic).await?.partitions_of(&key),
+    let (candidates, searched_on_miss) = match args.partition {
+        Some(partition) => (vec![PartitionIndex(partition)], 0..0),
+        None => {
+            let found = partitioner::find(client, &args.topic).await?;
+            (found.partitions_of(&key), 0..found.partitions())
+        }
     };
-    let last_records = partitioner::last_records(client, &args.topic, &key, candidates.clone())
-        .await
-        .map_err(read_failure)?;
+    let look_in = async |partitions| {
+        partitioner::last_records(client, &args.topic, &key, partitions).await.map_err(read_failure)
+    };
+    let mut last_records = look_in(candidates.clone()).await?;
+    // An earlier producer may have used another partitioner than the newest keys show.
+    if last_records.is_empty() {
+        let others = searched_on_miss
+            .map(PartitionIndex)
+            .filter(|partition| candidates.binary_search(partition).is_err());
+        last_records = look_in(others.collect()).await?;
+    }
 
     let mut writer = RecordWriter::new(OutputFormat::new(args.format.as_ref(), args.json, args.parse_json));
     let mut is_deleted = false;

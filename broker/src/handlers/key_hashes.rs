@@ -18,7 +18,9 @@ use super::reading::{VisibleLog, archived};
 const KEYS_MAX: usize = 16;
 /// The keys come from so many of the newest offsets.
 const OFFSETS_MAX: u64 = 256;
-/// These two limit the work for one partition, beyond its first batch.
+/// If those have no key, the search goes back this far, and finally to the log start.
+const SAMPLE_DISTANCES: [u64; 3] = [OFFSETS_MAX, 4096, u64::MAX];
+/// These two limit the work for one sample, beyond its first batch.
 const READ_BYTES_MAX: usize = 256 * 1024;
 const RECORDS_MAX: usize = 4096;
 
@@ -46,9 +48,17 @@ pub(super) async fn count(caller: &Caller, partition: &PartitionHandle) -> Optio
 
 /// Includes uncommitted records, because a new leader's high watermark may be far behind.
 fn newest_keys(reader: &LogReader) -> Result<Vec<Bytes>, ReadError> {
-    let end = reader.end_offset();
-    let from = Offset(end.0.saturating_sub(OFFSETS_MAX)).max(reader.log_start());
-    Ok(distinct_keys(&reader.read(from, READ_BYTES_MAX, end, Residency::Any)?))
+    let (start, end) = (reader.log_start(), reader.end_offset());
+    let mut samples =
+        Vec::from_iter(SAMPLE_DISTANCES.map(|distance| Offset(end.0.saturating_sub(distance)).max(start)));
+    samples.dedup();
+    for from in samples {
+        let keys = distinct_keys(&reader.read(from, READ_BYTES_MAX, end, Residency::Any)?);
+        if !keys.is_empty() {
+            return Ok(keys);
+        }
+    }
+    Ok(Vec::new())
 }
 
 fn distinct_keys(slice: &Slice) -> Vec<Bytes> {

@@ -49,7 +49,7 @@ pub(super) async fn has_deleted(
     if log_start == Offset::ZERO {
         return Ok(false);
     }
-    // The local log knows nothing of the records that the archive has deleted.
+    // The local log does not have the timestamps of records that were deleted from the archive.
     if log_start == partition.reader().log_start() {
         let lookup = look_up(caller, partition, IsolationLevel::ReadUncommitted, move |log| {
             log.reader.has_deleted_since(from)

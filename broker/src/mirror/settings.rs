@@ -18,8 +18,6 @@ const LAG_MAX: &str = "max.compaction.lag.ms";
 const UNLIMITED: &str = "-1";
 /// Redpanda's longest time, which means no limit.
 const FOREVER_MS: i64 = i64::MAX / 1_000_000;
-/// The default of `message.timestamp.after.max.ms` since Kafka 4.0.
-const TIMESTAMP_AFTER_MS_DEFAULT: &str = "3600000";
 /// The most characters of a source's value that a note repeats.
 const SHOWN_CHARS_MAX: usize = 64;
 
@@ -129,9 +127,8 @@ impl CopiedSettings {
 }
 
 fn is_default(key: &Setting, value: &str) -> bool {
-    value == key.default_value()
-        || value.parse().is_ok_and(|ms: i64| ms == FOREVER_MS)
-        || (key.name, value) == ("message.timestamp.after.max.ms", TIMESTAMP_AFTER_MS_DEFAULT)
+    let is_unlimited = |value: &str| value.parse().is_ok_and(|ms: i64| ms >= FOREVER_MS);
+    value == key.default_value() || (is_unlimited(value) && is_unlimited(&key.default_value()))
 }
 
 /// Explains a setting that clients or operators rely on, and that has no effect on the mirror.
@@ -144,9 +141,9 @@ fn lost_behaviour(name: &str, value: &str) -> Option<&'static str> {
             (value.parse().is_ok_and(|min: u32| min > 2), "the topic gets this cluster's default")
         }
         "compression.type" => (is_changed, "Quire stores new batches as their producers compressed them"),
-        "message.timestamp.after.max.ms"
-        | "message.timestamp.before.max.ms"
-        | "message.timestamp.difference.max.ms" => (is_changed, "Quire accepts any timestamp"),
+        "message.timestamp.difference.max.ms" => {
+            (is_changed, "as in Kafka 4, only the limits before and after apply")
+        }
         "max.decompressed.message.bytes" => (is_changed, "Quire has one limit for all topics"),
         "message.format.version" => (
             ["0.8", "0.9", "0.10"].iter().any(|old| value.starts_with(old)),
@@ -205,6 +202,14 @@ mod tests {
             "delete.retention.ms=9223372036854775807 max.compaction.lag.ms=-1 min.cleanable.dirty.ratio=0.2",
             &[],
         );
+    }
+
+    #[test]
+    fn a_source_that_accepts_any_timestamp_gives_a_mirror_that_does() {
+        for unlimited in [FOREVER_MS, i64::MAX] {
+            let setting = format!("message.timestamp.after.max.ms={unlimited}");
+            assert_copied(&setting, &setting, &[]);
+        }
     }
 
     #[test]

@@ -295,7 +295,8 @@ impl Segment {
         SegmentEntry { name: self.name, sealed: Some(self.sealed_bounds()), is_compacted: false }
     }
 
-    /// Publishes a frame that was written at the end. Only the owner calls this. `lowest` is the lowest timestamp of its records, if that is known.
+    /// Publishes a frame that was written at the end. Only the owner calls this. `lowest` is the lowest timestamp of its
+    /// records, if that is known.
     pub(crate) fn push(&self, frame: &FrameHeader, batch: &[u8], lowest: Option<Timestamp>) {
         let position = self.position.load(Ordering::Relaxed);
         {

@@ -3,8 +3,8 @@
 //! A batch's header has only its highest timestamp. A leader learns the lowest one while it validates the batch. On a follower, and in
 //! the segments of earlier releases, it is unknown until a lookup has read the records once.
 //!
-//! The file `timestamps` keeps the lowest timestamp of each large sealed segment, and the highest one that retention has deleted. It is only
-//! a cache. See `FORMAT.md`.
+//! The file `timestamps` keeps the lowest timestamp of each large sealed segment, and the highest one that retention has deleted. It is
+//! only a cache. See `FORMAT.md`.
 
 use std::io;
 use std::ops::Range;
@@ -50,6 +50,14 @@ pub(crate) struct DeletedTimes {
     /// The base offset of the first remaining segment. If the log starts elsewhere, this value is outdated.
     pub(crate) end: Offset,
     pub(crate) highest: Timestamp,
+}
+
+impl DeletedTimes {
+    fn decode(head: &[u8; HEAD_LEN]) -> Option<DeletedTimes> {
+        let mut head = &head[..];
+        let deleted = DeletedTimes { end: Offset(head.get_u64_le()), highest: Timestamp(head.get_i64_le()) };
+        (deleted.end > Offset::ZERO).then_some(deleted)
+    }
 }
 
 impl Spans {
@@ -140,6 +148,13 @@ pub(crate) fn store(disk: &dyn Disk, dir: &Path, body: &[u8]) -> io::Result<()> 
     small_file::replace(disk, dir, FILE_NAME, FORMAT, body)
 }
 
+/// Returns the highest timestamp in the deleted segments of a log whose first segment starts at `base_offset`, if its files have it.
+pub fn highest_deleted_timestamp(disk: &dyn Disk, dir: &Path, base_offset: Offset) -> Option<Timestamp> {
+    let body = small_file::load(disk, dir, FILE_NAME, FORMAT).ok()?;
+    let deleted = DeletedTimes::decode(body.first_chunk()?)?;
+    (deleted.end == base_offset).then_some(deleted.highest)
+}
+
 /// Applies the log's file to a log that was just opened. An entry counts only for a segment with the same name and length.
 pub(crate) fn load(log: &SharedLog) {
     let segments = log.segments();
@@ -149,9 +164,7 @@ pub(crate) fn load(log: &SharedLog) {
     let Ok(body) = small_file::load(&*log.disk, &log.dir, FILE_NAME, FORMAT) else { return };
     let Some((head, entries)) = body.split_first_chunk::<HEAD_LEN>() else { return };
 
-    let mut head = &head[..];
-    let deleted = DeletedTimes { end: Offset(head.get_u64_le()), highest: Timestamp(head.get_i64_le()) };
-    log.set_deleted_times((deleted.end > Offset::ZERO).then_some(deleted));
+    log.set_deleted_times(DeletedTimes::decode(head));
     for entry in entries.as_chunks::<ENTRY_LEN>().0 {
         let mut entry = &entry[..];
         let base_offset = Offset(entry.get_u64_le());

@@ -478,7 +478,7 @@ impl Admin {
         &self,
         topic: &str,
         partitions: impl IntoIterator<Item = PartitionIndex>,
-        times: crate::TimeRange,
+        times: quire_protocol::TimeRange,
         isolation: IsolationLevel,
     ) -> Result<Vec<offsets::TimeRangeOffsets>, Error> {
         // The leader confirms its end only for a lookup of another position than the beginning.

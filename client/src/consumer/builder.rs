@@ -414,7 +414,10 @@ impl ConsumerOptions {
             Some(Position::End) => from.readable_end,
             Some(Position::Offset(offset)) => offset,
             Some(Position::BeforeEnd(_)) => until.map_or(from.readable_end, |found| found.offset),
-            Some(Position::Timestamp(_)) if self.follow => {
+            // If the leader cannot say where a past range ends, no later record may ever show it.
+            Some(Position::Timestamp(until))
+                if self.follow && (from.details.times_end.is_some() || until > clock::now()) =>
+            {
                 return StopBound { end: None, times, times_end: Some(from.times_end()) };
             }
             Some(Position::Timestamp(_)) => from.times_end(),

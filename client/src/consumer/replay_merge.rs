@@ -16,6 +16,8 @@ use super::{AdvanceResult, ConsumeError, ConsumedRecord, Consumer, PartitionOrde
 
 /// A timestamp that is further in the future is in another unit, or comes from a wrong clock (ms).
 const FUTURE_MS_MAX: i64 = 24 * 3600 * 1000;
+/// A partition's first record is played at once if it is so much older than its successor (ms).
+const FIRST_GAP_MS_MAX: i64 = 365 * FUTURE_MS_MAX;
 
 #[derive(Debug)]
 pub(super) struct ReplayMerge {
@@ -87,6 +89,8 @@ impl ReplayMerge {
             Some(previous) => previous.clamp(own.min(next), own.max(next)),
             // Either of the two records may be the wrong one, and the next median shows which.
             None if next < own => Timestamp::NONE,
+            // A first timestamp of 0, or in seconds, must not start the clock in 1970.
+            None if self.is_plausible(next) && next.0 - own.0 > FIRST_GAP_MS_MAX => Timestamp::NONE,
             None => own,
         })
     }
@@ -181,7 +185,7 @@ mod tests {
 
     /// Returns the replay's clock after each record of one partition.
     fn clocks(timestamps: &[i64]) -> Vec<i64> {
-        let mut replay = ReplayMerge::new(None, Timestamp(1000));
+        let mut replay = ReplayMerge::new(None, Timestamp(1 << 41));
         replay.add(false);
         let record = |time: &i64| {
             (ConsumedRecord { timestamp: Timestamp(*time), ..test_record(0, 0) }, Compression::None)
@@ -201,6 +205,7 @@ mod tests {
         assert_eq!(clocks(&[10, 900, 20, 30]), [10, 20, 30, 30], "a record that is ahead");
         assert_eq!(clocks(&[900, 10, 20, 30]), [-1, 20, 20, 30], "a first record that is ahead");
         assert_eq!(clocks(&[500, 1, 510, 520]), [-1, 500, 510, 520], "a late record");
+        assert_eq!(clocks(&[0, 1 << 40, 1 << 40]), [-1, 1 << 40, 1 << 40], "a first record of 1970");
         assert_eq!(clocks(&[-1, 500, 510, i64::MAX]), [-1, 500, 510, 510], "no time, and an absurd one");
     }
 }

@@ -16,16 +16,22 @@ async fn assert_starts_at_3(client: &Client) {
         (Position::Offset(Offset(3)), "345"),
         (Position::BeforeEnd(5), "345"),
         (Position::BeforeEnd(2), "45"),
-        (Position::Timestamp(Timestamp(0)), "345"),
     ] {
         let records = read_to_end(consumer().from(from).build().await.expect("it is built")).await;
         assert_eq!(record_values(&records).concat(), expected, "{from:?}");
     }
-    let mut behind = consumer().from(Position::Offset(Offset(2))).build().await.expect("it is built");
-    let deleted = behind.next().await.expect("an item").expect_err("its start is deleted");
-    assert!(matches!(deleted, ConsumeError::OffsetOutOfRange { log_start: Offset(3), .. }), "{deleted:?}");
-    behind.recover(deleted).expect("it continues");
-    assert_eq!(record_values(&read_to_end(behind).await).concat(), "345");
+    for from in [Position::Offset(Offset(2)), Position::Timestamp(Timestamp(0))] {
+        let mut behind = consumer().from(from).build().await.expect("it is built");
+        let deleted = behind.next().await.expect("an item").expect_err("its start is deleted");
+        let (ConsumeError::OffsetOutOfRange { log_start, .. }
+        | ConsumeError::TimeOutOfRange { log_start, .. }) = deleted
+        else {
+            panic!("{deleted:?}")
+        };
+        assert_eq!(log_start, Offset(3));
+        behind.recover(deleted).expect("it continues");
+        assert_eq!(record_values(&read_to_end(behind).await).concat(), "345");
+    }
     let replay = client.replay().topic("t").speed(Speed::FlatOut);
     assert_eq!(replay.rehearse().await.expect("it is read").records, 3);
 

@@ -49,7 +49,8 @@ fn validate_and_read(batch: &[u8], rules: RecordRules) -> Result<Vec<RecordView>
     let (mut header, mut batch) =
         (BatchHeader::check(batch).expect("its header is right"), BytesMut::from(batch));
     batch::validate(&mut header, &mut batch, rules)?;
-    assert_eq!(BatchHeader::check(&batch), Ok(header));
+    // A batch does not store its lowest timestamp.
+    assert_eq!(BatchHeader::check(&batch), Ok(BatchHeader { min_timestamp: None, ..header }));
     let mut keys = Vec::new();
     let opened = Compactable::open(&header, &batch).expect("compaction reads what was accepted");
     opened.each_key(|record| keys.push(record.key.map(<[u8]>::to_vec)));

@@ -370,7 +370,9 @@ mod tests {
             "{\"topic\":\"flights\",\"partition\":4,\"offset\":18422,\"timestamp\":1371081600000,\"key\":\"N14228\",\
              \"value\":\"{\\\"carrier\\\": \\\"UA\\\",\\n\\\"delay\\\":1.0}\",\"headers\":[]}\n"
         );
-        assert!(json(&RECORD, true).contains(r#""value":{"carrier": "UA", "delay":1.0},"headers""#));
+        assert_eq!(json(&RECORD, true), json(&RECORD, false), "a line cannot keep the line break");
+        let one_line = RecordView { value: Some(br#"{"carrier": "UA", "delay":1.0}"#), ..RECORD };
+        assert!(json(&one_line, true).contains(r#""value":{"carrier": "UA", "delay":1.0},"headers""#));
         let plain = RecordView { value: Some(b"not json"), ..RECORD };
         assert!(json(&plain, true).contains(r#""value":"not json""#));
     }

@@ -5,11 +5,12 @@ use std::ops::Range;
 use std::path::PathBuf;
 
 use clap::Args;
-use quire_command::advice;
+use quire_client::Position;
 use quire_command::failure::{Exit, Failure};
 use quire_command::flags::{PartitionRange, path_parser};
 use quire_command::output::{self, counted};
 use quire_command::record_format::Template;
+use quire_command::{advice, time};
 use quire_protocol::transaction::IsolationLevel;
 use quire_protocol::{Offset, PartitionIndex, TopicId};
 use quire_storage::disk::{Disk, OsDisk};
@@ -67,7 +68,7 @@ pub struct ExportArgs {
 }
 
 /// Exports the records. Exits with 1 if a selected log is damaged, missing or on other brokers, a batch is unreadable, or records are
-/// only archived.
+/// only archived or deleted.
 pub(super) fn run(args: &ExportArgs) -> Result<Exit, Failure> {
     reject_reversed(args.from, Some(args.until))?;
     let _held = directory::lock_data_dir(&OsDisk, &args.dir)?;
@@ -103,12 +104,22 @@ pub(super) fn run(args: &ExportArgs) -> Result<Exit, Failure> {
         if !records.write(args.from.0..args.until.0, &mut writer)? {
             exit = Exit::Failed;
         }
-        if let Some(archived) = logs.catalog.archived_offsets(partition) {
-            let left_out = records.wanted_in_archive(archived, args.from.0..args.until.0)?;
-            if !left_out.is_empty() {
-                report_archived(log, partition.partition, left_out);
-                exit = Exit::Failed;
-            }
+        let archived = logs.catalog.archived_offsets(partition);
+        let left_out = archived
+            .map(|archived| records.wanted_in_archive(archived, args.from.0..args.until.0))
+            .transpose()?;
+        if let Some(left_out) = left_out.filter(|left_out| !left_out.is_empty()) {
+            report_archived(log, partition.partition, left_out);
+            exit = Exit::Failed;
+        } else if let Position::Timestamp(from) = args.from.0
+            && records.has_deleted_since(from)
+        {
+            output::note(&format!(
+                "warning: {}: records since {} were deleted",
+                log.title(),
+                time::show(from)
+            ));
+            exit = Exit::Failed;
         }
     }
     writer.out.flush()?;

@@ -19,7 +19,8 @@ use quire_protocol::{Offset, PartitionIndex, Timestamp};
 use quire_storage::disk::Disk;
 use quire_storage::each_frame_with_aside;
 use quire_storage::inspect::{
-    InspectError, LogReport, TransactionOutcomes, VerifyReport, inspect, verify_each_frame,
+    InspectError, LogReport, TransactionOutcomes, VerifyReport, highest_deleted_timestamp, inspect,
+    verify_each_frame,
 };
 
 use super::directory::FoundLog;
@@ -93,6 +94,26 @@ impl LogRecords<'_> {
             Err(ReadError::Log(error)) => Err(error.into()),
             Err(ReadError::Output(failure)) => Err(failure),
         }
+    }
+
+    /// Returns whether retention or a trim has deleted a record with this timestamp or a later one. The export reports unreadable logs.
+    pub(super) fn has_deleted_since(&self, time: Timestamp) -> bool {
+        let Ok(report) = inspect(self.disk, &self.log.path) else { return false };
+        if report.log_start == Offset::ZERO {
+            return false;
+        }
+
+        // A trim leaves its newest records in the first segment.
+        let mut first = None;
+        drop(self.read(&mut |header, batch| {
+            first = first.or_else(|| first_at_time(header, batch, Offset::ZERO, time));
+            Ok(())
+        }));
+        let base = report.segments.first().map_or(report.log_start, |first| first.base_offset);
+        // Without the deleted timestamps, assume that they rose towards the oldest record.
+        let in_deleted_segments = highest_deleted_timestamp(self.disk, &self.log.path, base)
+            .map_or(base > Offset::ZERO && first == Some(base), |highest| highest >= time);
+        in_deleted_segments || first.is_some_and(|first| first < report.log_start)
     }
 
     /// Returns the selected offsets that only the archive has.
@@ -239,6 +260,8 @@ impl LogRecords<'_> {
         let (start, mut read) = (self.start_offset()?, None);
         let count_back = |position| if let Position::BeforeEnd(records) = position { records } else { 0 };
         let mut newest = NewestOffsets::new(count_back(from).max(count_back(until)));
+        let counts_committed = newest.records_max > 0 && self.isolation == IsolationLevel::ReadCommitted;
+        let outcomes = counts_committed.then(|| self.transaction_outcomes()).transpose()?;
         if !is_known(from) || !(is_known(until) || until == Position::End) {
             read = Some(self.read(&mut |header, batch| {
                 for (time, found) in &mut times {
@@ -246,7 +269,12 @@ impl LogRecords<'_> {
                         *found = first_at_time(header, batch, start, time);
                     }
                 }
-                newest.add(header, batch);
+                let is_hidden = |outcomes: &TransactionOutcomes| {
+                    outcomes.outcome_of(header) != Some(TransactionOutcome::Commit)
+                };
+                if !(header.is_transactional && outcomes.as_ref().is_some_and(is_hidden)) {
+                    newest.add(header, batch);
+                }
                 Ok(())
             })?);
         }

@@ -108,7 +108,11 @@ impl ProduceRun<'_> {
         let (args, records) = (self.args, self.read_whole_input().await?);
         let count = records.len() as u64;
         let partition = match (args.partition, &records[0].key) {
-            (None, Some(key)) => self.placement.for_condition(client, &args.topic, key).await?,
+            (None, Some(key)) => {
+                // A mistake in the input is reported before any lookup.
+                args.condition.to_condition(None, &records)?;
+                self.placement.for_condition(client, &args.topic, key).await?
+            }
             (partition, _) => partition.map(PartitionIndex),
         };
         let condition = args.condition.to_condition(partition, &records)?;

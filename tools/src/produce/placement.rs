@@ -1,6 +1,6 @@
 //! Chooses the partitions of keys as the topic's other producers do.
 
-use quire_client::{Client, KeyHash, PartitionIndex, Partitioner, TopicPartitioner};
+use quire_client::{Client, ErrorCode, KeyHash, PartitionIndex, Partitioner, TopicPartitioner};
 use quire_command::connect;
 use quire_command::failure::Failure;
 use quire_command::output;
@@ -51,8 +51,11 @@ impl KeyPlacement {
             return Ok(None);
         }
 
-        let found = partitioner::last_records(client, topic, key, candidates).await;
-        let found = found.map_err(|error| connect::existing_topic_failure(topic, error))?;
+        let found = match partitioner::last_records(client, topic, key, candidates).await {
+            // A conditional write needs only the permission to produce.
+            Err(error) if error.code() == Some(ErrorCode::NotAuthorized) => Vec::new(),
+            found => found.map_err(|error| connect::existing_topic_failure(topic, error))?,
+        };
         match Vec::from_iter(found.iter().map(|record| record.partition))[..] {
             [] if self.is_unknown() => Err(unknown_failure(topic)),
             [] => Ok(None),

@@ -6,6 +6,7 @@ use clap::parser::ValueSource;
 use quire_command::choice::ClusterChoice;
 use quire_command::output::{self, counted};
 use quire_command::replay::continuation::Continuation;
+use quire_command::replay::copy::CopyPartitioner;
 use quire_protocol::command;
 
 /// The flags that the command sets itself. It repeats all others.
@@ -17,6 +18,8 @@ const REPLACED_FLAGS: [&str; 8] =
 pub(super) struct RemainingReplay {
     pub(super) rest: Continuation,
     pub(super) count: Option<u64>,
+    /// The partitioner, if no flag has named it. The keys of a partial copy might suggest another one.
+    pub(super) found_partitioner: Option<CopyPartitioner>,
 }
 
 impl RemainingReplay {
@@ -28,6 +31,10 @@ impl RemainingReplay {
         let mut options = self.rest.options();
         if let Some(count) = self.count {
             options.insert(2, ("--count", count.to_string()));
+        }
+        // Where several hashes fit, murmur2 is chosen anyway.
+        if let Some(partitioner) = self.found_partitioner.filter(|found| *found != CopyPartitioner::Murmur2) {
+            options.push(("--partitioner", partitioner.name()));
         }
         flags.extend(options.iter().map(|(name, value)| format!("{name} {value}")));
 

@@ -7,9 +7,12 @@
 //! ```
 
 mod continuation;
+mod dry_run;
 pub mod keyboard;
 mod origin_summary;
 pub mod status;
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeMap;
 use std::io::{self, IsTerminal, Write};
@@ -21,7 +24,7 @@ use futures_util::FutureExt;
 use quire_admin::question;
 use quire_client::{
     Client, Compression, ConsumedRecord, DeadLetter, Extent, Offset, PartitionIndex, Position, Replay,
-    ReplayBuilder, ReplayControl, SendError, Speed, TimeRange, Timestamp,
+    ReplayBuilder, ReplayControl, SendError, Speed,
 };
 use quire_command::access_preview;
 use quire_command::choice::ClusterChoice;
@@ -35,8 +38,6 @@ use quire_command::record_format::Template;
 use quire_command::replay::continuation::{Between, Continuation};
 use quire_command::replay::copied::{CopiedRecords, SearchStart};
 use quire_command::replay::copy::{self, Copy, CopyPartitioner};
-use quire_command::replay::dry_run::DryRun;
-use quire_command::replay::span;
 use quire_command::replay::speed::{parse_speed, speed_factor};
 use quire_command::replay::to_origin::OriginSender;
 use quire_command::schema::SchemaArgs;
@@ -145,7 +146,7 @@ pub struct ReplayArgs {
     /// With --into: skip records that are already copied; search that topic from these offsets or this time, e.g. 0=711,1=698 or 2h
     #[arg(long, value_name = "START", requires = "into", conflicts_with_all = ["to_origin", "format", "parse_json"])]
     skip_copied: Option<SearchStart>,
-    /// With --skip-copied and a compacted topic: also skip the keys that others have written since then
+    /// With --skip-copied and a compacted or key-indexed topic: also skip the keys that others have written since then
     #[arg(long, requires = "skip_copied")]
     keep_newer_keys: bool,
     /// With --into: give the copies the timestamps of their originals
@@ -224,6 +225,13 @@ impl ReplayArgs {
         let Some(into) = &self.into else { return Ok(CopiedRecords::default()) };
         let Some(since) = &self.skip_copied else {
             return Ok(CopiedRecords::at_end(destination, into).await);
+        };
+        // Copies with their originals' timestamps cannot be found by the time of their replay.
+        let since = match since {
+            SearchStart::Time(_) if self.keep_timestamps => {
+                &SearchStart::beginning(destination, into).await?
+            }
+            since => since,
         };
         CopiedRecords::find(destination, into, since, &self.topic).await
     }
@@ -355,7 +363,7 @@ async fn replay(
         Some(into) => {
             let copy =
                 Copy::start(other, into).await?.partitioned(client, &args.topic, args.partitioner).await?;
-            Some(Sink::Copy(Box::new(copy.keeping_timestamps(args.keep_timestamps))))
+            Some(Sink::Copy(Box::new(copy.keeping_timestamps(args.keep_timestamps)?)))
         }
         None => args.to_origin.then(|| {
             Sink::Origin(Box::new(
@@ -371,7 +379,7 @@ async fn replay(
     held.note();
     if args.dry_run && !args.to_origin {
         let (replay, _) = open(&builder, args, producing.as_ref()).await?;
-        let dry_run = dry_run(client, args, range, &builder, replay).await.map_err(explain)?;
+        let dry_run = dry_run::run(client, args, range, &builder, replay).await.map_err(explain)?;
         let printed =
             if args.json { output::print_json(&dry_run) } else { output::print(&dry_run.summary()) };
         return printed.map(|()| Exit::Done);
@@ -401,10 +409,25 @@ async fn replay(
     {
         let count = args.count.map(|count| count - copy.progress().records);
         let rest = Continuation::after(copy, &run.copied, replay.ranges(), range.times());
-        *continuation = rest.filter(|_| count != Some(0)).map(|rest| RemainingReplay { rest, count });
+        *continuation = rest.filter(|_| count != Some(0)).map(|rest| RemainingReplay {
+            rest,
+            count,
+            found_partitioner: Some(copy.partitioner()).filter(|_| args.partitioner.is_none()),
+        });
+    }
+    let lacks_history = matches!(&run.sink, Sink::Copy(copy) if copy.lacks_history());
+    if lacks_history {
+        output::note(&format!(
+            "warning: the records that were left out are missing from their keys' history; only \"{}\" has them",
+            args.topic
+        ));
     }
     outcome.map(|exit| {
-        run.skipped.exit_code(if lacks_deleted && exit == Exit::Done { Exit::Failed } else { exit })
+        run.skipped.exit_code(if (lacks_deleted || lacks_history) && exit == Exit::Done {
+            Exit::Failed
+        } else {
+            exit
+        })
     })
 }
 
@@ -433,46 +456,6 @@ async fn open(
         lacks_deleted = true;
     }
     Ok((replay, lacks_deleted))
-}
-
-/// Estimates from the ends of the partitions, or reads every record if those do not show the result.
-async fn dry_run<'a>(
-    client: &Client,
-    args: &'a ReplayArgs,
-    range: &ReadRange,
-    builder: &ReplayBuilder,
-    replay: Replay,
-) -> Result<DryRun<'a>, quire_client::ConsumeError> {
-    let partitions = Vec::from_iter(replay.ranges().iter().map(|(partition, _)| *partition));
-    drop(replay);
-
-    // Offsets do not show the effect of a filter, `--max-gap`, `--rate` or `--count`.
-    if !args.is_filtered() && args.max_gap.is_none() && args.rate.is_none() && args.count.is_none() {
-        let extent = builder.extent().await?;
-        let Some(ends) = extent.first.zip(extent.last).map(|(first, last)| [first, last]) else {
-            return Ok(DryRun::estimated(&args.topic, args.speed(), &extent));
-        };
-        // Records outside a range of offsets say nothing about it.
-        let is_by_time = range.start_offsets.is_empty() && range.end_offsets.is_empty();
-        let from = match range.from {
-            Position::Timestamp(from) if is_by_time => Some(from),
-            Position::Beginning if is_by_time => None,
-            _ => Some(ends[0]),
-        };
-        let until = match range.until {
-            Some(Position::Timestamp(until)) => Some(until),
-            None | Some(Position::End) if is_by_time => None,
-            _ => Some(ends[1]),
-        };
-        let isolation = consume::isolation_level(args.uncommitted);
-        let widened =
-            span::widen(client, &args.topic, &partitions, TimeRange { from, until }, isolation, ends).await?;
-        let is_plausible = ends.iter().all(|end| (Timestamp(0)..=time::now()).contains(end));
-        if is_plausible && span::is_unchanged(ends, widened) {
-            return Ok(DryRun::estimated(&args.topic, args.speed(), &extent));
-        }
-    }
-    Ok(DryRun::exact(&args.topic, args.speed(), args.rate, &builder.rehearse().await?))
 }
 
 enum Sink {
@@ -852,91 +835,4 @@ fn describe_stop(ending: StopReason, args: &ReplayArgs, records: u64, held: Held
 
 fn exit_code(ending: StopReason) -> Exit {
     if ending == StopReason::Interrupted { Exit::Interrupted } else { Exit::Done }
-}
-
-#[cfg(test)]
-mod tests {
-    use quire_command::flags::HeaderArg;
-
-    use super::*;
-
-    fn parse_args(line: &str) -> Result<ReplayArgs, clap::Error> {
-        #[derive(clap::Parser)]
-        struct Wrapper {
-            #[command(flatten)]
-            args: ReplayArgs,
-        }
-        <Wrapper as clap::Parser>::try_parse_from(line.split(' ')).map(|wrapper| wrapper.args)
-    }
-
-    #[test]
-    fn the_pace_is_the_recorded_one_unless_another_is_asked_for() {
-        for (line, speed) in [
-            ("replay t", Speed::Recorded),
-            ("replay t --speed 10", Speed::Times(10.0)),
-            ("replay t --speed 3,600x", Speed::Times(3600.0)),
-            ("replay t -s 0.5×", Speed::Times(0.5)),
-            ("replay t --speed 0,5", Speed::Times(0.5)),
-            ("replay t --flat-out", Speed::FlatOut),
-            ("replay t --rate 100", Speed::FlatOut),
-            ("replay t --rate 100 --speed 2", Speed::Times(2.0)),
-            ("replay t --to-origin", Speed::FlatOut),
-            ("replay t --to-origin --speed 2", Speed::Times(2.0)),
-            ("replay t --to-origin --speed 2 --dry-run", Speed::FlatOut),
-        ] {
-            assert_eq!(parse_args(line).expect("valid").speed(), speed, "{line}");
-        }
-    }
-
-    #[test]
-    fn invalid_flags_are_usage_errors() {
-        for line in [
-            "replay t --speed 0",
-            "replay t --speed -1",
-            "replay t --speed nan",
-            "replay t --speed inf",
-            "replay t --speed fast",
-            "replay t --speed 2 --flat-out",
-            "replay t --rate 0",
-            "replay t --keep-timestamps",
-            "replay t --max-gap 5",
-            "replay t --max-gap -5s",
-            "replay t --header carrier",
-            "replay t --header =UA",
-            "replay t --into-profile p",
-            "replay t --partitioner keep",
-            "replay t --to-origin --partitioner keep",
-            "replay t --into u --format %s",
-            "replay t --json --format %s",
-            "replay t -n 0",
-            "replay t --overwrite-keys",
-            "replay t --to-origin --into u",
-            "replay t --to-origin --into-profile p",
-            "replay t --to-origin --format %s",
-        ] {
-            assert!(parse_args(line).is_err(), "{line}");
-        }
-        let header: HeaderArg = "query=a=b".parse().expect("the first = counts");
-        assert_eq!((header.name.as_str(), header.value.as_str()), ("query", "a=b"));
-    }
-
-    #[test]
-    fn speed_keys_step_through_1_2_5() {
-        let speeds = |mut speed: Speed, is_faster: bool, presses: usize| -> Vec<Speed> {
-            let press = |_| {
-                speed = next_speed(speed, is_faster);
-                speed
-            };
-            (0..presses).map(press).collect()
-        };
-        let times = |factors: [f64; 3]| factors.map(Speed::Times).to_vec();
-        assert_eq!(speeds(Speed::Recorded, true, 3), times([2.0, 5.0, 10.0]));
-        assert_eq!(speeds(Speed::Times(3600.0), true, 3), times([5000.0, 10_000.0, 20_000.0]));
-        assert_eq!(speeds(Speed::Times(3600.0), false, 3), times([2000.0, 1000.0, 500.0]));
-        assert_eq!(speeds(Speed::Times(5.0), false, 3), times([2.0, 1.0, 0.5]));
-        assert_eq!(speeds(Speed::FlatOut, true, 1), [Speed::FlatOut]);
-        assert_eq!(speeds(Speed::FlatOut, false, 1), [Speed::Times(1e6)]);
-        let lowest = speeds(Speed::Recorded, false, 100);
-        assert_eq!(lowest.last(), Some(&Speed::Times(0.01)), "and not below");
-    }
 }

@@ -44,12 +44,35 @@ fn a_copy_can_keep_its_timestamps_and_a_rate() {
     dev.home.stdout(&words("replay t --rate 40 --into copy --keep-timestamps"));
     assert!(start.elapsed() >= Duration::from_millis(500));
     assert_eq!(dev.home.stdout(&words("consume copy --from 2013-06-15 --until 2013-06-18")), numbered(2..5));
+
+    dev.home.stdout(&words("replay t --flat-out --into copy --keep-timestamps --skip-copied 2h"));
+    assert_eq!(dev.home.stdout(&words("consume copy")), numbered(0..21));
+    dev.home.stdout(&words("topic create stamped --config message.timestamp.type=LogAppendTime"));
+    dev.home.expect_failure(&words("replay t --flat-out --into stamped --keep-timestamps"), 2);
+}
+
+#[test]
+fn copies_of_an_earlier_topic_with_the_same_name_hide_no_record() {
+    let dev = Dev::with_partitions("copy", "1");
+    for numbers in [0..3, 3..6] {
+        dev.create_topic("t", "1");
+        dev.home.run_with_stdin(&words("produce t"), numbered(numbers));
+        dev.home.stdout(&words("replay t --flat-out --into copy --skip-copied 0=0"));
+        dev.home.stdout(&words("topic delete t --purge --yes"));
+    }
+    assert_eq!(dev.home.stdout(&words("consume copy")), numbered(0..6));
 }
 
 #[test]
 fn the_replay_after_an_undeletion_keeps_newer_values() {
+    check_replay_after_undeletion("cleanup.policy=compact", 0);
+    // A key index keeps each key's history, which now lacks a record.
+    check_replay_after_undeletion("key.index.enable=true", 1);
+}
+
+fn check_replay_after_undeletion(setting: &str, exit_code: i32) {
     let dev = Dev::start();
-    let create = || dev.home.stdout(&words("topic create t --partitions 1 --config cleanup.policy=compact"));
+    let create = || dev.home.stdout(&["topic", "create", "t", "--partitions", "1", "--config", setting]);
     let send = |lines: &str| dev.home.run_with_stdin(&words("produce t --key-separator ="), lines);
     create();
     send("tea=1\n");
@@ -61,7 +84,7 @@ fn the_replay_after_an_undeletion_keeps_newer_values() {
 
     let advice = report.lines().find_map(|line| line.trim().strip_prefix("quire replay ")).expect(&report);
     for _ in 0..2 {
-        dev.home.stdout(&words(&format!("replay {advice}")));
+        dev.home.output(&words(&format!("replay {advice}")), exit_code);
         assert_eq!(dev.home.stdout(&words("consume t --format %k=%s,")), "tea=1,tea=3,rum=5,");
     }
 }
@@ -101,7 +124,7 @@ fn every_ndjson_output_loads_with_the_same_bytes() {
         let producer =
             Client::connect_with(profile.expect("it exists")).await.expect("it connects").producer().build();
         for record in records {
-            producer.enqueue("t", record).await.expect("it is enqueued");
+            drop(producer.enqueue("t", record).await.expect("it is enqueued"));
         }
         producer.close().await.expect("it is acknowledged");
     });
@@ -111,7 +134,8 @@ fn every_ndjson_output_loads_with_the_same_bytes() {
         records
     };
 
-    let commands = ["consume t --json", "consume t --parse-json", "replay t --flat-out --parse-json"];
+    let commands =
+        ["consume t --json", "consume t --json --parse-json", "replay t --flat-out --json --parse-json"];
     let outputs = commands.map(|line| dev.home.stdout(&words(line)));
     let download = download_from(&Browser::sign_in(&dev), "t", "ndjson");
     for (index, ndjson) in outputs.into_iter().chain([download]).enumerate() {

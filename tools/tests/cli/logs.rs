@@ -217,11 +217,16 @@ fn export_starts_at_a_log_start_inside_a_batch() {
     dev.home.stdout(&["topic", "trim", "t", "--before", "1", "--yes"]);
     let home = dev.stop().0;
     for (from, expected) in
-        [("beginning", "early late "), ("-3", "early late "), ("1970-01-01T00:00:02Z", "late ")]
+        [("beginning", "early late "), ("-3", "early late "), ("1970-01-01T00:00:04Z", "")]
     {
         let export = ["log", "export", path(data.path()), "t", "--from", from, "--format", "%s "];
         assert_eq!(home.stdout(&export), expected, "{from}");
     }
+    let (out, err) = home.output(
+        &["log", "export", path(data.path()), "t", "--from", "1970-01-01T00:00:02Z", "--format", "%s "],
+        1,
+    );
+    assert!(out == "late " && err.contains("were deleted"), "{out}{err}");
     home.stdout(&["log", "verify", path(data.path())]);
 }
 
@@ -400,12 +405,11 @@ fn export_writes_only_committed_records_and_no_command_writes_a_marker() {
     let (home, data) = stopped_broker_data();
     let partition = partition_dir(data.path());
     append_transactions(&partition);
-    let export =
-        ["log", "export", path(data.path()), "flights", "-p", "1", "--from", "-5", "--format", "%s "];
-    let (out, err) = home.output(&export, 0);
+    let export = ["log", "export", path(data.path()), "flights", "-p", "1", "--format", "%s ", "--from"];
+    let (out, err) = home.output(&[&export[..], &["-1"]].concat(), 0);
     assert_eq!(out, "committed ");
     assert!(err.contains("left out 1 record of transactions without an outcome"), "{err}");
-    assert_eq!(home.stdout(&[&export[..], &["--uncommitted"]].concat()), "committed aborted open ");
+    assert_eq!(home.stdout(&[&export[..], &["-3", "--uncommitted"]].concat()), "committed aborted open ");
     assert_eq!(home.stdout(&["log", "inspect", path(data.path()), "--records"]).lines().count(), 11_045 + 3);
     let verified = home.stdout(&["log", "verify", path(&partition)]);
     assert!(

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::dev_console::{Browser, read_all};
-use crate::support::{Dev, words};
+use crate::support::{Dev, numbered, words};
 
 const KEYS: u32 = 30;
 
@@ -32,8 +32,8 @@ fn every_way_to_write_or_find_a_key_follows_the_topic() {
         dev.home.run_with_stdin(&["produce", hash, "--key-separator", "="], keyed("second"));
         for key in (0..6).map(|number| format!("key-{number}")) {
             assert_eq!(run(&format!("get TOPIC {key} --history --format %s,")), "first,second,");
-            let create = format!("produce {hash} --key {key} --value again --if-key-offset none");
-            dev.home.quire(&words(&create)).assert().failure();
+            let create = format!("produce {hash} --key {key} again --if-key-offset none");
+            dev.home.expect_failure(&words(&create), 6);
         }
         run("replay TOPIC --flat-out --into TOPIC-copy");
         assert_eq!(places(&dev, &format!("{hash}-copy")), original);
@@ -57,9 +57,24 @@ fn keys_of_an_unknown_partitioner_are_found_and_never_guessed() {
     dev.home.run_with_stdin(&words("produce t --key-separator = --partition 4"), keyed("first"));
 
     assert_eq!(dev.home.stdout(&words("get t key-3 --format %p")), "4");
-    let refusal = dev.home.expect_failure(&words("produce t --key key-3 --value second"), 2);
+    let refusal = dev.home.expect_failure(&words("produce t --key key-3 second"), 2);
     assert!(refusal.contains("--partition N"), "{refusal}");
-    dev.home.quire(&words("produce t --key key-3 --value second --if-key-offset none")).assert().failure();
-    dev.home.stdout(&words("produce t --key key-3 --value second --if-key-offset 3"));
+    dev.home.expect_failure(&words("produce t --key key-3 second --if-key-offset none"), 6);
+    dev.home.stdout(&words("produce t --key key-3 second --if-key-offset 3"));
     assert_eq!(dev.home.stdout(&words("get t key-3 --format %p:%s")), "4:second");
+}
+
+#[test]
+fn records_without_keys_do_not_hide_the_partitioner() {
+    let dev = Dev::with_partitions("t", "3");
+    dev.home.run_with_stdin(&words("produce t --key-separator = --partitioner crc32"), keyed("first"));
+    let keyed_places =
+        || Vec::from_iter(places(&dev, "t").into_iter().filter(|place| place.starts_with("key")));
+    let original = keyed_places();
+    for partition in ["0", "1", "2"] {
+        dev.home.run_with_stdin(&["produce", "t", "--partition", partition], numbered(0..5000));
+    }
+
+    dev.home.run_with_stdin(&words("produce t --key-separator ="), keyed("second"));
+    assert_eq!(keyed_places(), original);
 }

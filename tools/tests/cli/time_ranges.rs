@@ -175,10 +175,11 @@ impl Rig {
                 }
                 return;
             }
-            let producer = self.client.producer().build();
+            // The batches of an idempotent producer would stay on the disk for ten minutes.
+            let producer = self.client.producer().idempotent(log != Log::Archived).build();
             for records in records.chunks(RECORDS_PER_FLUSH) {
                 for record in records {
-                    producer.enqueue(&name, record.clone()).await.expect("it is enqueued");
+                    drop(producer.enqueue(&name, record.clone()).await.expect("it is enqueued"));
                 }
                 producer.flush().await.expect("it is acknowledged");
             }
@@ -339,7 +340,9 @@ fn compare_all_ways(logs: &[Log]) {
     for (_, topic) in topics.iter().filter(|(log, _)| *log != Log::Archived) {
         for range in &topic.case.ranges {
             let line = format!("log export {} {} {}", path(data.path()), topic.name, range_flags(range));
-            topic.check("the export", range, places_in(&home.stdout_unchecked(&words(&line))));
+            let output = home.quire(&words(&line)).output().expect("it runs");
+            topic.check("the export", range, places_in(&text(&output.stdout)));
+            topic.check_deletion_report(range, !output.status.success());
         }
     }
 }

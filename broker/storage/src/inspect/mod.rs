@@ -20,6 +20,7 @@ use crate::epochs::{self, EpochCache, EpochStart};
 use crate::index::SegmentIndex;
 use crate::manifest::{self, Manifest, SealedBounds, SegmentEntry, SegmentFile, SegmentName};
 use crate::small_file::LoadError;
+pub use crate::timestamps::highest_deleted_timestamp;
 use crate::transactions::{SNAPSHOT_FILE_NAME, TransactionSnapshot};
 use crate::unwritten;
 

@@ -812,7 +812,8 @@ impl Log {
         AppendErrorKind::Poisoned(self.poison("write", error))
     }
 
-    /// Advances the log end past written frames, and publishes them to readers. Each batch comes with its lowest timestamp, if that is known.
+    /// Advances the log end past written frames, and publishes them to readers. Each batch comes with its lowest timestamp, if
+    /// that is known.
     fn publish_appended<'a>(
         &mut self,
         frames: &[FrameHeader],

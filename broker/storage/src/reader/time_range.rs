@@ -16,20 +16,24 @@ use crate::segment::Segment;
 use crate::timestamps::Spans;
 
 const READ_CHUNK_BYTES: u64 = 256 * 1024;
+/// A lookup starts no further read after so many bytes, because other lookups wait for it.
+const LOOKUP_BYTES_MAX: u64 = 64 << 20;
 
 impl LogReader {
     /// Returns the offset after the last record among `offsets` whose timestamp is in `times`; `None` if there is none. Aborted records
-    /// count. Blocks on the disk, and reads the records whose lowest timestamp is not known yet.
+    /// count. Blocks on the disk, and reads the records whose lowest timestamp is not known yet. If that is too much work, it returns
+    /// a later offset, and the next lookup gets further.
     ///
     /// # Errors
     /// If data that may hold such a record is damaged or unreadable.
     pub fn end_of_times(&self, times: TimeRange, offsets: Range<Offset>) -> Result<Option<Offset>> {
         let segments = self.shared.segments();
+        let mut budget = LOOKUP_BYTES_MAX;
         for segment in segments.iter().rev().take_while(|segment| segment.end() > offsets.start) {
             if segment.base_offset() >= offsets.end || Some(segment.timestamp_bound()) < times.from {
                 continue;
             }
-            let found = self.end_of_times_in(segment, times, &offsets);
+            let found = self.end_of_times_in(segment, times, &offsets, &mut budget);
             if self.was_replaced(segment, &found) {
                 return self.end_of_times(times, offsets);
             }
@@ -68,18 +72,23 @@ impl LogReader {
         segment: &Arc<Segment>,
         times: TimeRange,
         offsets: &Range<Offset>,
+        budget: &mut u64,
     ) -> Result<Option<Offset>> {
         let until = times.until.unwrap_or(Timestamp(i64::MAX));
         let mut position = u64::MAX;
         loop {
             let Some(span) = segment.spans().last_with_earlier(until, position) else { return Ok(None) };
             position = span.start;
+            *budget = budget.saturating_sub(span.end - span.start);
 
             let view = SegmentView::new(&self.shared, segment, Residency::Any)?;
             let read = view.read_span(span, times, offsets)?;
             segment.spans().refine(read.spans);
             if read.end.is_some() || read.first_offset <= offsets.start {
                 return Ok(read.end);
+            }
+            if *budget == 0 {
+                return Ok(Some(read.first_offset.min(offsets.end)));
             }
         }
     }

@@ -202,8 +202,17 @@ async fn duplicate_batch_is_written_once_and_gets_the_same_offset() -> Result<()
 }
 
 #[tokio::test]
-async fn list_offsets_finds_timestamps() -> Result<()> {
+async fn a_timestamp_far_in_the_future_is_refused() -> Result<()> {
     let (_broker, mut client) = start_with_topic(&[]).await?;
+    assert_eq!(client.produce(batch(1 << 50, &["microseconds"])).await?.error_code, 32, "INVALID_TIMESTAMP");
+    assert_eq!(client.produce(batch(1000, &["old"])).await?.base_offset, 0);
+    Ok(())
+}
+
+#[tokio::test]
+async fn list_offsets_finds_timestamps() -> Result<()> {
+    let (_broker, mut client) =
+        start_with_topic(&[("message.timestamp.after.max.ms", "9223372036854775807")]).await?;
     for version in 1..=10 {
         assert_eq!(
             client.list_offset(version, -1).await?.1,

@@ -7,7 +7,6 @@ use quire_command::flags::JsonArg;
 use quire_command::output::{self, Align, Palette, Table, counted, one_line, thousands};
 use quire_command::time;
 use quire_command::topic::partitions::{is_count_known, record_count, total_offsets};
-use quire_command::topic::settings::is_compacted;
 use quire_command::topic::undeletion;
 use quire_command::{access_preview, advice};
 use quire_protocol::command;
@@ -113,12 +112,6 @@ pub(super) async fn run(client: &Client, args: &UndeleteArgs) -> Result<(), Fail
         warnings.extend(undeletion::list_groups_behind(&admin, &topic).await);
     }
     let set_aside = describe_newcomer(&admin, undeleted).await;
-    if is_compacted(&topic) && set_aside.as_ref().is_some_and(|newcomer| newcomer.replay.is_some()) {
-        warnings.push(
-            "the topic is compacted, so the replay replaces values that were written since the undeletion"
-                .to_owned(),
-        );
-    }
     if args.output.json {
         let topic = admin.describe_topic(&topic.name).await.unwrap_or(topic);
         return output::print_json(&UndeletedJson { topic: TopicJson::from(&topic), set_aside, warnings })

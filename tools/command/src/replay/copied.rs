@@ -7,7 +7,7 @@
 
 use std::collections::{HashMap, HashSet};
 use std::fmt;
-use std::ops::Range;
+use std::ops::{Range, RangeInclusive};
 use std::str::FromStr;
 
 use quire_client::{
@@ -16,10 +16,11 @@ use quire_client::{
 };
 use quire_protocol::CollectBTree;
 
-use super::copy::{CopyProgress, OFFSET_HEADER, PARTITION_HEADER, TOPIC_HEADER};
+use super::copy::{CopyProgress, OFFSET_HEADER, PARTITION_HEADER, TIMESTAMP_HEADER, TOPIC_HEADER};
 use crate::failure::Failure;
 use crate::offset_list::OffsetList;
 use crate::time;
+use crate::topic::settings::{has_append_times, has_key_index, is_compacted};
 
 /// The place in the destination at which the search for copies starts.
 #[derive(Debug, Clone)]
@@ -33,21 +34,50 @@ pub enum SearchStart {
 /// The source records that the destination has.
 #[derive(Debug, Default)]
 pub struct CopiedRecords {
-    /// One bit for each offset, by partition and by the offset divided by 64.
-    bits: HashMap<(PartitionIndex, u64), u64>,
+    /// By partition, and by the offset divided by 64.
+    blocks: HashMap<(PartitionIndex, u64), CopiedBlock>,
     /// Each key's newest copy in each partition that has one; `None` unless the destination is compacted.
     newest: Option<HashMap<Vec<u8>, Vec<NewestCopy>>>,
-    /// The keys of a compacted destination that have another record than a copy after the search's start.
-    rewritten_keys: HashSet<Vec<u8>>,
+    /// The keys that have another record than a copy after the search's start; `None` unless a key's last record counts there.
+    rewritten_keys: Option<HashSet<Vec<u8>>>,
     /// The destination's end before the copies; `None` if a later run cannot search there.
     since: Option<SearchStart>,
+}
+
+/// The copies of 64 consecutive offsets.
+#[derive(Debug)]
+struct CopiedBlock {
+    bits: u64,
+    /// The span of the originals' timestamps. It tells them from the records of a later topic with the same name.
+    timestamps: RangeInclusive<Timestamp>,
 }
 
 #[derive(Debug)]
 struct NewestCopy {
     destination: PartitionIndex,
-    source: PartitionIndex,
-    source_offset: u64,
+    origin: Origin,
+}
+
+/// The original of a copy.
+#[derive(Debug, Clone, Copy)]
+struct Origin {
+    partition: PartitionIndex,
+    offset: u64,
+    timestamp: Timestamp,
+}
+
+impl SearchStart {
+    /// Returns the start of a search of the whole destination.
+    ///
+    /// # Errors
+    /// If its offsets cannot be looked up.
+    pub async fn beginning(client: &Client, into: &str) -> Result<SearchStart, Failure> {
+        let topic = client.admin().describe_topic_metadata(into).await.map_err(search_failure)?;
+        let ends = list_ends(client, &topic).await.map_err(search_failure)?;
+        Ok(SearchStart::Offsets(OffsetList(
+            ends.iter().map(|end| (end.partition, end.log_start)).collect_map(),
+        )))
+    }
 }
 
 impl CopiedRecords {
@@ -102,7 +132,9 @@ impl CopiedRecords {
         }
 
         let newest = is_compacted(&topic).then(HashMap::new);
-        let mut copied = CopiedRecords { newest, since: Some(since), ..CopiedRecords::default() };
+        let rewritten_keys = (is_compacted(&topic) || has_key_index(&topic)).then(HashSet::new);
+        let mut copied =
+            CopiedRecords { newest, rewritten_keys, since: Some(since), ..CopiedRecords::default() };
         while let Some(copy) = consumer.try_next().await.map_err(search_failure)? {
             // Another producer's later timestamp can make the read start before the copies of an unrelated replay.
             if time_min.is_none_or(|time| copy.timestamp >= time) {
@@ -112,31 +144,39 @@ impl CopiedRecords {
         Ok(copied)
     }
 
-    /// Returns whether a copy of this record would replace a value that was written to a compacted destination after the search's start.
+    /// Returns whether a copy of this record would replace a key's value that was written to the destination after the search's start.
     pub fn has_newer_value(&self, record: &ConsumedRecord) -> bool {
-        record.key.as_deref().is_some_and(|key| self.rewritten_keys.contains(key))
+        self.rewritten_keys.as_ref().zip(record.key.as_deref()).is_some_and(|(keys, key)| keys.contains(key))
     }
 
     /// Counts the copies of the records in these ranges.
     pub fn count_within(&self, ranges: &[(PartitionIndex, Range<Offset>)]) -> u64 {
         let ranges: HashMap<_, _> = ranges.iter().cloned().collect();
-        let count = |((partition, word), bits): (&(PartitionIndex, u64), &u64)| {
-            let offsets = (0..64).filter(|bit| bits & (1 << bit) != 0).map(|bit| Offset(word * 64 + bit));
+        let count = |((partition, word), block): (&(PartitionIndex, u64), &CopiedBlock)| {
+            let offsets =
+                (0..64).filter(|bit| block.bits & (1 << bit) != 0).map(|bit| Offset(word * 64 + bit));
             offsets.filter(|offset| ranges.get(partition).is_some_and(|range| range.contains(offset))).count()
                 as u64
         };
-        self.bits.iter().map(count).sum()
+        self.blocks.iter().map(count).sum()
     }
 
     /// Returns whether the destination has this record. Call it once for each record, in order, and send the record if it returns `false`.
     pub fn should_skip(&mut self, record: &ConsumedRecord) -> bool {
         let offset = record.offset.0;
+        let block = self.blocks.get(&(record.partition, offset / 64));
+        let is_copied = block.is_some_and(|block| {
+            block.bits & (1 << (offset % 64)) != 0 && block.timestamps.contains(&record.timestamp)
+        });
         let (Some(newest), Some(key)) = (&mut self.newest, record.key.as_deref()) else {
-            let bits = self.bits.get(&(record.partition, offset / 64));
-            return bits.is_some_and(|bits| bits & (1 << (offset % 64)) != 0);
+            return is_copied;
         };
 
-        let covers = |copy: &NewestCopy| copy.source == record.partition && copy.source_offset >= offset;
+        let covers = |NewestCopy { origin, .. }: &NewestCopy| {
+            origin.partition == record.partition
+                && origin.offset >= offset
+                && (is_copied || origin.timestamp >= record.timestamp)
+        };
         let is_covered = newest.get(key).is_some_and(|copies| copies.iter().any(covers));
         if !is_covered {
             // This record becomes its key's latest, so the key's later records must follow it, even if they have copies.
@@ -148,9 +188,10 @@ impl CopiedRecords {
     /// Returns the place from which a run that continues after `progress` must read the destination.
     pub fn search_start(&self, progress: &CopyProgress) -> Option<SearchStart> {
         let mut since = self.since.clone()?;
-        // The copies of an earlier run lie before those of this one, and the next run may need them too.
+        // The copies of an earlier run and the rewritten keys lie before this run's copies, and the next run needs them too.
         if let SearchStart::Offsets(offsets) = &mut since
-            && self.bits.is_empty()
+            && self.blocks.is_empty()
+            && self.rewritten_keys.as_ref().is_none_or(HashSet::is_empty)
         {
             offsets.0.extend(&progress.destination_ends);
         }
@@ -159,18 +200,23 @@ impl CopiedRecords {
 
     /// Adds a record of the destination, which may be a copy from `topic`.
     fn add(&mut self, copy: &ConsumedRecord, topic: &str) {
-        let Some((source, source_offset)) = origin_in(topic, copy) else {
-            if let (Some(_), Some(key)) = (&self.newest, &copy.key) {
-                self.rewritten_keys.insert(key.to_vec());
+        let Some(origin @ Origin { partition, offset, timestamp }) = origin_in(topic, copy) else {
+            if let (Some(keys), Some(key)) = (&mut self.rewritten_keys, &copy.key) {
+                keys.insert(key.to_vec());
             }
             return;
         };
-        *self.bits.entry((source, source_offset / 64)).or_default() |= 1u64 << (source_offset % 64);
+        let block = self
+            .blocks
+            .entry((partition, offset / 64))
+            .or_insert(CopiedBlock { bits: 0, timestamps: timestamp..=timestamp });
+        block.bits |= 1 << (offset % 64);
+        block.timestamps = timestamp.min(*block.timestamps.start())..=timestamp.max(*block.timestamps.end());
 
         if let (Some(newest), Some(key)) = (&mut self.newest, &copy.key) {
             let copies = newest.entry(key.to_vec()).or_default();
             copies.retain(|older| older.destination != copy.partition);
-            copies.push(NewestCopy { destination: copy.partition, source, source_offset });
+            copies.push(NewestCopy { destination: copy.partition, origin });
         }
     }
 }
@@ -227,24 +273,19 @@ fn search_failure(error: impl Into<ConsumeError>) -> Failure {
     }
 }
 
-fn has_append_times(topic: &TopicDescription) -> bool {
-    topic.config.get("message.timestamp.type").is_some_and(|kind| kind == "LogAppendTime")
-}
-
-fn is_compacted(topic: &TopicDescription) -> bool {
-    topic.config.get("cleanup.policy").is_some_and(|policy| policy.contains("compact"))
-}
-
 async fn list_ends(client: &Client, topic: &TopicDescription) -> Result<Vec<PartitionOffset>, Error> {
     let ends = topic.partitions.iter().map(|partition| (partition.partition, Position::End));
     client.admin().list_offsets_with(&topic.name, ends, IsolationLevel::ReadUncommitted).await
 }
 
-/// Returns the partition and offset of the original, if the last replay of this record was from `source`.
-fn origin_in(source: &str, copy: &ConsumedRecord) -> Option<(PartitionIndex, u64)> {
+/// Returns the original, if the last replay of this record was from `source`.
+fn origin_in(source: &str, copy: &ConsumedRecord) -> Option<Origin> {
     if copy.header_str(TOPIC_HEADER)? != source {
         return None;
     }
-    let partition = PartitionIndex(copy.header_str(PARTITION_HEADER)?.parse().ok()?);
-    Some((partition, copy.header_str(OFFSET_HEADER)?.parse().ok()?))
+    Some(Origin {
+        partition: PartitionIndex(copy.header_str(PARTITION_HEADER)?.parse().ok()?),
+        offset: copy.header_str(OFFSET_HEADER)?.parse().ok()?,
+        timestamp: Timestamp(copy.header_str(TIMESTAMP_HEADER)?.parse().ok()?),
+    })
 }

@@ -13,6 +13,7 @@ use quire_protocol::limits;
 
 use crate::failure::Failure;
 use crate::output::{counted, thousands};
+use crate::topic::settings::{has_append_times, is_compacted};
 use crate::{connect, partitioner};
 
 /// The source topic. These four headers are appended to a record's own each time it is replayed.
@@ -45,6 +46,8 @@ pub struct Copy {
     /// The destination's partition count at the start.
     partitions: u32,
     batch_bytes_max: usize,
+    has_append_times: bool,
+    is_compacted: bool,
     /// `None` keeps each record's partition.
     hash: Option<KeyHash>,
     keeps_timestamps: bool,
@@ -96,6 +99,8 @@ impl Copy {
         let batch_bytes_max = described.config.get("max.message.bytes").and_then(|bytes| bytes.parse().ok());
         Ok(Copy {
             client: client.clone(),
+            has_append_times: has_append_times(&described),
+            is_compacted: is_compacted(&described),
             topic: described.name,
             partitions: described.partitions.len() as u32,
             batch_bytes_max: batch_bytes_max.unwrap_or(limits::MESSAGE_BYTES_DEFAULT),
@@ -146,8 +151,23 @@ impl Copy {
     }
 
     /// Gives the copies their originals' timestamps, in place of the time of the replay.
-    pub fn keeping_timestamps(self, keeps_timestamps: bool) -> Copy {
-        Copy { keeps_timestamps, ..self }
+    ///
+    /// # Errors
+    /// If the destination would replace them.
+    pub fn keeping_timestamps(self, keeps_timestamps: bool) -> Result<Copy, Failure> {
+        if keeps_timestamps && self.has_append_times {
+            return Err(Failure::usage(format!(
+                "\"{}\" replaces every timestamp with the time of the append",
+                self.topic
+            ))
+            .hint("set its message.timestamp.type to CreateTime, or leave out --keep-timestamps"));
+        }
+        Ok(Copy { keeps_timestamps, ..self })
+    }
+
+    /// Returns whether records were left out for a newer value, although the destination keeps every record of a key.
+    pub fn lacks_history(&self) -> bool {
+        self.outdated > 0 && !self.is_compacted
     }
 
     /// Returns the partitioner in use.
@@ -355,7 +375,7 @@ impl Copy {
         Ok(sent)
     }
 
-    /// Tries the source's compression, and then the strongest one.
+    /// Tries the source's compression. Its producer may have used a higher level, so the strongest compression follows.
     async fn send_compressed(
         &mut self,
         partition: Option<PartitionIndex>,
@@ -363,7 +383,9 @@ impl Copy {
         compression: Compression,
     ) -> Result<RecordMetadata, SendError> {
         match async { self.enqueue_with(compression, partition, record.clone()).await?.await }.await {
-            Err(error) if is_too_large(&error) && compression != Compression::Zstd => {
+            Err(error)
+                if is_too_large(&error) && !matches!(compression, Compression::None | Compression::Zstd) =>
+            {
                 self.enqueue_with(Compression::Zstd, partition, record.clone()).await?.await
             }
             sent => sent,
@@ -402,6 +424,11 @@ impl Copy {
 }
 
 impl CopyPartitioner {
+    /// Returns the value of `--partitioner`.
+    pub fn name(self) -> String {
+        self.to_possible_value().expect("no partitioner is hidden").get_name().to_owned()
+    }
+
     /// Returns `None` for [`CopyPartitioner::Keep`].
     pub fn hash(self) -> Option<KeyHash> {
         match self {

@@ -6,7 +6,7 @@ use quire_client::{Client, Error, IsolationLevel, PartitionIndex, TimeRange, Tim
 const TOLERANCE_MS: i64 = 1000;
 
 /// Returns `first` and `last`, moved outwards until these partitions have no record of `times` before or after them. The result may be up
-/// to four times too wide.
+/// to four times too wide. Returns `None` if the brokers cannot rule out records of 1970, as with records that only the archive has.
 ///
 /// # Errors
 /// If a lookup fails.
@@ -17,7 +17,7 @@ pub async fn widen(
     times: TimeRange,
     isolation: IsolationLevel,
     [first, last]: [Timestamp; 2],
-) -> Result<[Timestamp; 2], Error> {
+) -> Result<Option<[Timestamp; 2]>, Error> {
     let has_records = |from: Timestamp, until: Timestamp| async move {
         let from = times.from.map_or(from, |limit| limit.max(from));
         let until = times.until.map_or(until, |limit| limit.min(until));
@@ -29,6 +29,10 @@ pub async fn widen(
         Ok::<_, Error>(found.iter().any(|found| !found.offsets.is_empty()))
     };
 
+    if has_records(Timestamp(0), Timestamp(1).min(first)).await? {
+        return Ok(None);
+    }
+
     let mut before: i64 = 0;
     while has_records(Timestamp(0), Timestamp(first.0.saturating_sub(before))).await? {
         before = before.saturating_mul(4).max(TOLERANCE_MS);
@@ -37,10 +41,10 @@ pub async fn widen(
     while has_records(Timestamp(last.0.saturating_add(after).saturating_add(1)), Timestamp(i64::MAX)).await? {
         after = after.saturating_mul(4).max(TOLERANCE_MS);
     }
-    Ok([
+    Ok(Some([
         Timestamp(first.0.saturating_sub(before).max(first.0.min(0))),
         Timestamp(last.0.saturating_add(after)),
-    ])
+    ]))
 }
 
 /// Returns whether [`widen`] has left both times about where they were.

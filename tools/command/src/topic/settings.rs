@@ -156,6 +156,11 @@ pub fn may_delete_records(key: &str, old: &str, new: Option<&str>, policy: Optio
     }
 }
 
+/// Whether the brokers give the topic's records the time of their append.
+pub fn has_append_times(topic: &TopicDescription) -> bool {
+    setting_of(topic, "message.timestamp.type") == "LogAppendTime"
+}
+
 /// Whether the topic has [`DELETION_PROTECTION`].
 pub fn is_protected(topic: &TopicDescription) -> bool {
     archive::is_on(&topic.config, DELETION_PROTECTION)

@@ -30,8 +30,8 @@ use crate::pages::records::DELETED_RECORDS;
 use crate::view::{self, Section};
 
 pub const ORIGINS_SHOWN_MAX: usize = 50;
-/// A search for earlier copies reads so many records of each partition, and as many more as the window has.
-const SEARCHED_RECORDS_MIN: u64 = 10_000;
+/// A search for earlier copies reads so many of each partition's newest records, and as many more as the window has.
+const SEARCHED_RECORDS_MIN: u64 = 100_000;
 const DRY_RUN_TIMEOUT: Duration = Duration::from_secs(30);
 /// A timestamp that is less far ahead counts as the present: records keep arriving during a lookup, and clocks differ.
 const CLOCK_SKEW_MS: i64 = 5000;
@@ -79,7 +79,7 @@ pub fn into_topic_panel(context: &Context, selection: &Selection) -> Markup {
             }))
             (view::field("Partitions", html! { select name="partitioner" {
                 option value="" { "Automatic" }
-                @for partitioner in CopyPartitioner::value_variants() { option { (partitioner_name(*partitioner)) } }
+                @for partitioner in CopyPartitioner::value_variants() { option { (partitioner.name()) } }
             } }))
             (Pace::FLAT_OUT.fields())
             label.check { input type="checkbox" name="repeat" value="true"; "Also records that were copied before" }
@@ -148,7 +148,7 @@ impl Change for IntoTopic {
     async fn preview(&mut self, context: &Arc<Context>) -> Result<Preview, Failure> {
         let client = &context.client;
         let copy = self.start_copy(client).await?;
-        self.partitioner = partitioner_name(copy.partitioner());
+        self.partitioner = copy.partitioner().name();
         if !may(context, Operation::Write, ResourceType::Topic, &self.into).await {
             return Err(Failure::failed(format!(
                 "you have no permission to produce to topic \"{}\"",
@@ -174,15 +174,14 @@ impl Change for IntoTopic {
 
         let (builder, speed) = (selection.builder(client), selection.pace.speed);
         let (records, dry_run) = within_time_limit(async {
-            Ok(match selection.pace.gap_max() {
-                Some(_) => builder
+            let extent = builder.extent().await?;
+            // The ends of the partitions show neither skipped silences, nor the span of timestamps that go back.
+            Ok(match selection.pace.gap_max().is_some() || extent.first > extent.last {
+                true => builder
                     .rehearse()
                     .await
                     .map(|it| (it.records, DryRun::exact(&self.topic, speed, None, &it).summary()))?,
-                None => builder
-                    .extent()
-                    .await
-                    .map(|it| (it.records_max, DryRun::estimated(&self.topic, speed, &it).summary()))?,
+                false => (extent.records_max, DryRun::estimated(&self.topic, speed, &extent).summary()),
             })
         })
         .await?;
@@ -326,10 +325,6 @@ struct Opened {
     has_deleted: bool,
 }
 
-fn partitioner_name(partitioner: CopyPartitioner) -> String {
-    partitioner.to_possible_value().expect("no partitioner is hidden").get_name().to_owned()
-}
-
 async fn open(client: &Client, topics: &[&String], selection: &Selection) -> Result<Opened, Failure> {
     let (replay, has_deleted) = selection::open(selection.builder(client)).await?;
     let mut text = replay.records_max().to_string();
@@ -346,14 +341,14 @@ async fn open_same(
     topics: &[&String],
     selection: &Selection,
     previewed: &str,
-) -> Result<Replay, Failure> {
-    let Opened { fingerprint, replay, .. } = open(client, topics, selection).await?;
-    if fingerprint != previewed {
+) -> Result<Opened, Failure> {
+    let opened = open(client, topics, selection).await?;
+    if opened.fingerprint != previewed {
         let what = "nothing was sent: since the preview, the window's records have changed or a topic was created again";
         return Err(Failure::failed(what)
             .hint("preview it again; if records keep arriving, choose a window that ends earlier"));
     }
-    Ok(replay)
+    Ok(opened)
 }
 
 async fn within_time_limit<T>(dry_run: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
@@ -404,7 +399,7 @@ fn start_job(
     context: &Arc<Context>,
     title: String,
     selection: Selection,
-    replay: Replay,
+    Opened { replay, has_deleted, .. }: Opened,
     destination: Destination,
     add_options: impl FnOnce(CommandLine) -> CommandLine + Send + 'static,
 ) -> Result<Outcome, Failure> {
@@ -413,6 +408,8 @@ fn start_job(
         let held = selection.held_back(&shared).await?.describe();
         let command = |rest: &Continuation| add_options(selection.command_with(&shared, rest.options()));
         let summary = job::run(&job, &selection, replay, destination, command).await?;
-        Ok(held.into_iter().fold(summary, |summary, held| format!("{summary} {held} They were not sent.")))
+        let summary =
+            held.into_iter().fold(summary, |summary, held| format!("{summary} {held} They were not sent."));
+        if has_deleted { Err(Failure::failed(summary).hint(DELETED_RECORDS)) } else { Ok(summary) }
     })
 }

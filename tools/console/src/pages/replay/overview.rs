@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use axum::extract::State;
 use maud::{Markup, html};
-use quire_client::{Client, DeadLetter, Extent, PartitionIndex, Position, Speed, TimeRange};
+use quire_client::{Client, DeadLetter, Extent, PartitionIndex, Position, Speed, TimeRange, Timestamp};
 use quire_command::failure::Failure;
 use quire_command::output::counted;
 use quire_command::replay::span;
@@ -80,7 +80,8 @@ pub async fn extent(
         isolation,
         [first, last],
     )
-    .await?;
+    .await?
+    .unwrap_or([Timestamp(0), last.max(time::now())]);
     let link = |window| selection.with_window(window).address("/replay", None);
     Ok(Fragment(html! {
         "The topic has at most " (counted(records_max, "record")) (limit)

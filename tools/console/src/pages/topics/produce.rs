@@ -6,6 +6,7 @@ use std::time::Duration;
 use axum::extract::{Path, State};
 use bytes::Bytes;
 use maud::{Markup, html};
+use quire_client::TopicDescription;
 use quire_client::acl::{Operation, ResourceType};
 use quire_client::{PartitionIndex, Position, Record, SendError};
 use quire_command::advice;
@@ -16,7 +17,9 @@ use quire_command::output;
 use quire_command::output::advise;
 use quire_command::partitioner;
 use quire_command::schema::RecordPart;
-use quire_protocol::batch::Header;
+use quire_command::time;
+use quire_command::topic::settings::setting_of;
+use quire_protocol::batch::{BatchBuilder, Compression, Header};
 use quire_protocol::command;
 use quire_protocol::is_internal_topic;
 use serde::{Deserialize, Serialize};
@@ -147,7 +150,9 @@ impl Change for ProduceRecord {
 
     async fn preview(&mut self, context: &Arc<Context>) -> Result<Preview, Failure> {
         let record = self.record()?;
-        let partitions = lookup::describe(context, &self.topic).await?.partitions.len() as u32;
+        let topic = lookup::describe(context, &self.topic).await?;
+        check_size(&topic, &record)?;
+        let partitions = topic.partitions.len() as u32;
         if let Some(partition) =
             self.partition.filter(|partition| *partition >= partitions).map(PartitionIndex)
         {
@@ -235,6 +240,18 @@ async fn warn_of_schema(context: &Context, topic: &str, part: RecordPart) -> Mar
                 code { (advise(command!("produce").option(&format!("--{}-schema", part.name()), "registry"))) } " encodes it."
             }
         }
+    }
+}
+
+/// Fails if the producer would refuse the record.
+fn check_size(topic: &TopicDescription, record: &Record) -> Result<(), SendError> {
+    let mut batch = BatchBuilder::new(Compression::None);
+    batch.push(record, time::now())?;
+    match setting_of(topic, "max.message.bytes").parse() {
+        Ok(limit) if batch.encoded_len() > limit => {
+            Err(SendError::RecordTooLarge { bytes: batch.encoded_len(), limit })
+        }
+        _ => Ok(()),
     }
 }
 
