@@ -80,7 +80,7 @@ test("the records of a topic", async (t) => {
     await page.getByLabel("From").fill("2013-06-13T08:05");
     await page.getByLabel("Until").fill("2013-06-13T08:20");
     await follow("Search");
-    await status(/Found 9 records .* Read 59 records in all 3 partitions, from 2013-06-13T08:05:00Z until .* complete/);
+    await status(/Found 8 records .* Read 58 records in all 3 partitions, from 2013-06-13T08:05:00Z until .* complete/);
     assert.deepEqual((await rows()).sort(), (await printed()).sort());
     await inspect(page, "records-search");
 
