@@ -135,7 +135,7 @@ def follow(quire: Quire, client: Session, topic: str) -> None:
     with client.start("consume", partitions=3) as consumer:
         consumer.read(100)
         client.produce(by_partition(numbered(100, 150, 3)))
-        quire.produce(topic, numbered(150, 200))
+        quire.produce(topic, numbered(150, 200), "--partitioner", "murmur2")
         assert_equal(consumer.read(200), quire.consume(topic))
 
 
