@@ -252,7 +252,7 @@ pub use replay::{
     Extent, InvalidSpeed, Rehearsal, Replay, ReplayBuilder, ReplayControl, ReplayPosition, Speed,
 };
 pub use retry::Backoff;
-pub use share::ShareGroupBuilder;
+pub use share::{ShareGroupBuilder, ShareStart};
 pub use topic_partitioner::TopicPartitioner;
 pub use transaction::{
     Transaction, TransactionError, TransactionalProducer, TransactionalProducerBuilder, TransformError,

@@ -8,7 +8,7 @@ pub struct PartitionId {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Request {
-    #[prost(oneof = "request::Body", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 70, 71, 75, 160, 19, 20, 210, 21, 22, 40, 30, 52, 50, 51, 31, 32, 85, 33, 34, 41, 42, 140, 43, 110, 111, 120, 121, 122, 123, 124, 170, 200, 201, 202, 203")]
+    #[prost(oneof = "request::Body", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 70, 71, 75, 160, 161, 19, 20, 210, 21, 22, 40, 30, 52, 50, 51, 31, 32, 85, 33, 34, 41, 42, 140, 43, 110, 111, 120, 121, 122, 123, 124, 170, 200, 201, 202, 203")]
     pub body: ::core::option::Option<request::Body>,
 }
 /// Nested message and enum types in `Request`.
@@ -60,6 +60,8 @@ pub mod request {
         ChangeQuotas(super::ChangeQuotas),
         #[prost(message, tag = "160")]
         ChangeGroupConfig(super::ChangeGroupConfig),
+        #[prost(message, tag = "161")]
+        PrepareDeadLetters(super::PrepareDeadLetters),
         #[prost(message, tag = "19")]
         IssueToken(super::IssueToken),
         #[prost(message, tag = "20")]
@@ -235,6 +237,18 @@ pub struct ChangeGroupConfig {
     pub principal: ::prost::alloc::string::String,
     #[prost(string, tag = "5")]
     pub host: ::prost::alloc::string::String,
+    /// A broker makes the change for a group that is created or deleted.
+    #[prost(bool, tag = "6")]
+    pub is_automatic: bool,
+}
+/// Needs feature level 7.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PrepareDeadLetters {
+    #[prost(string, tag = "1")]
+    pub group: ::prost::alloc::string::String,
+    /// The topic of the rejected records.
+    #[prost(string, tag = "2")]
+    pub origin: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ChangeTopicDefaults {

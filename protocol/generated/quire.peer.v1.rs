@@ -188,12 +188,18 @@ pub struct ShareOperation {
     /// How many records reached the delivery limit since the previous write.
     #[prost(uint64, tag = "9")]
     pub given_up: u64,
+    /// The details of the state's runs.
+    #[prost(bytes = "bytes", tag = "10")]
+    pub details: ::prost::bytes::Bytes,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ShareStatesResponse {
     /// In the order of the operations.
     #[prost(message, repeated, tag = "1")]
     pub outcomes: ::prost::alloc::vec::Vec<ShareOutcome>,
+    /// How many entries of the metadata log the coordinator has applied. They include the settings of a new group.
+    #[prost(uint64, tag = "2")]
+    pub metadata_applied: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ShareOutcome {
@@ -202,6 +208,9 @@ pub struct ShareOutcome {
     pub token: u64,
     #[prost(uint32, optional, tag = "7")]
     pub written_in: ::core::option::Option<u32>,
+    /// The details of the loaded state's runs.
+    #[prost(bytes = "bytes", tag = "8")]
+    pub details: ::prost::bytes::Bytes,
     #[prost(oneof = "share_outcome::Kind", tags = "1, 2, 3, 4, 5")]
     pub kind: ::core::option::Option<share_outcome::Kind>,
 }
@@ -282,6 +291,9 @@ pub struct ShareStatus {
     pub dead_letters: u64,
     #[prost(string, optional, tag = "9")]
     pub dead_letter_error: ::core::option::Option<::prost::alloc::string::String>,
+    /// How many records wait for the end of a pause.
+    #[prost(uint64, tag = "10")]
+    pub postponed: u64,
 }
 /// One step of a cut of the archive, from the active controller. Sent only after the archive was enabled.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -899,6 +911,9 @@ pub struct DeadLettersRequest {
     pub partition: u32,
     #[prost(bytes = "bytes", tag = "3")]
     pub batch: ::prost::bytes::Bytes,
+    /// If it is not empty, the leader appends only once the topic lists this origin in its own metadata.
+    #[prost(string, tag = "4")]
+    pub origin: ::prost::alloc::string::String,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DeadLettersResponse {

@@ -734,6 +734,9 @@ pub struct GroupSetting {
     pub is_set: bool,
     #[prost(bool, tag = "4")]
     pub has_effect: bool,
+    /// The group got the value when it was created, and no user has changed it since.
+    #[prost(bool, tag = "5")]
+    pub is_automatic: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct AlterGroupConfigRequest {
@@ -1702,6 +1705,10 @@ pub struct GroupHeartbeatRequest {
     /// Most partitions of one broker that it can read at once. Absent: 3,392.
     #[prost(uint32, optional, tag = "15")]
     pub reads_max: ::core::option::Option<u32>,
+    /// In the join of a share group: the settings that a new group gets, and that an existing group must have. A member can state the
+    /// start, the delivery limit and the dead-letter topic.
+    #[prost(btree_map = "string, string", tag = "16")]
+    pub share_settings: ::prost::alloc::collections::BTreeMap<::prost::alloc::string::String, ::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct GroupHeartbeatResponse {
@@ -1758,6 +1765,9 @@ pub struct ShareSettings {
     pub can_renew: bool,
     #[prost(bool, tag = "4")]
     pub has_dead_letter_topic: bool,
+    /// Always true. The previous release ignores the pause of a released record.
+    #[prost(bool, tag = "5")]
+    pub can_postpone: bool,
 }
 /// The broker applies the fields in this order.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1791,6 +1801,18 @@ pub struct ShareAcknowledgement {
     pub end: u64,
     #[prost(enumeration = "share_acknowledgement::Kind", tag = "5")]
     pub kind: i32,
+    /// With RELEASE: how long the records are not delivered.
+    #[prost(uint32, tag = "6")]
+    pub pause_ms: u32,
+    /// The text for the records' dead letters. The broker keeps its first 1,024 bytes.
+    #[prost(string, tag = "7")]
+    pub error: ::prost::alloc::string::String,
+    /// The records' delivery count, and the leader epoch of their fetch. With these the member reclaims locks that it had before the
+    /// leader loaded the partition, unless the records were delivered again. The previous release sends neither.
+    #[prost(uint32, tag = "8")]
+    pub deliveries: u32,
+    #[prost(uint32, tag = "9")]
+    pub leader_epoch: u32,
 }
 /// Nested message and enum types in `ShareAcknowledgement`.
 pub mod share_acknowledgement {
@@ -1805,7 +1827,7 @@ pub mod share_acknowledgement {
         Renew = 4,
         /// Releases records without counting their delivery.
         Return = 5,
-        /// The member has made the records' remaining attempts itself, and they have failed. They count as having reached the delivery limit.
+        /// The records' last attempt has failed. They count as having reached the delivery limit.
         GiveUp = 6,
     }
     impl Kind {
@@ -1848,6 +1870,9 @@ pub struct ShareAcknowledgeResponse {
     /// The first error of each partition that has one, up to 16.
     #[prost(message, repeated, tag = "2")]
     pub errors: ::prost::alloc::vec::Vec<Error>,
+    /// As in ShareFetchResponse.
+    #[prost(uint64, optional, tag = "3")]
+    pub lag: ::core::option::Option<u64>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FailedShareAcknowledgement {
@@ -1857,6 +1882,9 @@ pub struct FailedShareAcknowledgement {
     /// The position in the response's errors.
     #[prost(uint32, tag = "2")]
     pub error: u32,
+    /// Whether the member should send it again, to the partition's current leader.
+    #[prost(bool, tag = "3")]
+    pub can_repeat: bool,
 }
 /// The record batches of all its partitions follow this message on the stream, in order.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1869,9 +1897,12 @@ pub struct ShareFetchResponse {
     /// Whether the client must first drop the batches that it keeps, as after a change of the session's partitions.
     #[prost(bool, tag = "3")]
     pub drops_kept_batches: bool,
-    /// Whether the broker withholds records because of a last delivery, until the member has acknowledged all that it holds.
+    /// Whether the broker withholds records that may crash the member, until the member has acknowledged others.
     #[prost(bool, tag = "4")]
     pub awaits_acknowledgement: bool,
+    /// The unfinished records of the session's partitions. The broker sends it a few times a second at most.
+    #[prost(uint64, optional, tag = "5")]
+    pub lag: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ShareFetchPartition {
@@ -1894,6 +1925,9 @@ pub struct ShareFetchPartition {
     /// no batch of this partition. An entry with an error leaves the kept batch unchanged.
     #[prost(bool, tag = "7")]
     pub keeps_last_batch: bool,
+    /// The epoch in which the broker has locked the records.
+    #[prost(uint32, tag = "8")]
+    pub leader_epoch: u32,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AcquiredRecords {
@@ -1905,6 +1939,9 @@ pub struct AcquiredRecords {
     /// Including this delivery.
     #[prost(uint32, tag = "3")]
     pub deliveries: u32,
+    /// How many earlier deliveries ended because their member crashed or lost the lock. They do not count as attempts.
+    #[prost(uint32, tag = "4")]
+    pub lost: u32,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CommitOffsetsRequest {
@@ -2153,6 +2190,9 @@ pub struct ShareProgress {
     /// How many of the finished offsets the log still has. Absent without finished offsets, or if the log start is not known.
     #[prost(uint64, optional, tag = "13")]
     pub finished_retained: ::core::option::Option<u64>,
+    /// How many records wait for the end of a pause. The leader reports it.
+    #[prost(uint64, tag = "14")]
+    pub postponed: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct HeldRecord {

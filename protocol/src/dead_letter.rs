@@ -2,6 +2,10 @@
 
 /// The topic setting that lets share groups write dead letters to a topic.
 pub const TOPIC_SETTING: &str = "errors.deadletterqueue.group.enable";
+/// The topic setting with the topics whose records the letters can have. A reader of the letters must be allowed to read them all.
+pub const ORIGINS_SETTING: &str = "dead.letter.origins";
+/// The longest error text in a header (bytes).
+pub const ERROR_BYTES_MAX: usize = 1024;
 /// The start of a dead-letter topic's name.
 pub const TOPIC_PREFIX: &str = "dlq.";
 

@@ -71,9 +71,9 @@ impl HostedCoordinator for GroupMachine {
             Request::Share(ShareRequest::Write { state, .. }) => {
                 Some(1 + state.runs.len() * SHARE_RUN_BYTES / QUEUE_SLOT_BYTES)
             }
-            Request::Share(ShareRequest::Reset { group, starts, .. }) => {
-                Some(1 + starts.len() * (OFFSET_RECORD_BYTES + group.len()) / QUEUE_SLOT_BYTES)
-            }
+            Request::Share(
+                ShareRequest::Reset { group, starts, .. } | ShareRequest::Start { group, starts, .. },
+            ) => Some(1 + starts.len() * (OFFSET_RECORD_BYTES + group.len()) / QUEUE_SLOT_BYTES),
             _ => Some(1),
         }
     }

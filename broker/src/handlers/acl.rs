@@ -112,6 +112,11 @@ pub(crate) fn check(
             }
         }
     }
+    if found.is_allowed()
+        && let Some(reason) = access::explain_barring_origin(&image, requester, operation, resource)
+    {
+        return Ok((false, reason));
+    }
     Ok((found.is_allowed(), access::explain(&image, requester, operation, resource, found)))
 }
 

@@ -98,6 +98,9 @@ pub(crate) enum HeartbeatError {
     GroupDenied(RequestError),
     #[error("{}", .0.message)]
     TopicDenied(RequestError),
+    /// A share group could not get its settings, or has other settings than the member states.
+    #[error("{}", .0.message)]
+    Settings(RequestError),
     #[error(transparent)]
     Pattern(#[from] PatternError),
     #[error(transparent)]
@@ -107,7 +110,9 @@ pub(crate) enum HeartbeatError {
 impl From<HeartbeatError> for RequestError {
     fn from(error: HeartbeatError) -> RequestError {
         match error {
-            HeartbeatError::GroupDenied(error) | HeartbeatError::TopicDenied(error) => error,
+            HeartbeatError::GroupDenied(error)
+            | HeartbeatError::TopicDenied(error)
+            | HeartbeatError::Settings(error) => error,
             HeartbeatError::Rejected(error) => error.into(),
             HeartbeatError::Pattern(_) => RequestError::invalid(error.to_string()),
         }

@@ -53,6 +53,10 @@ impl<'a> AuthorizedGroup<'a> {
         AuthorizedGroup::authorize(caller, action, name)
     }
 
+    pub(super) fn name(&self) -> &str {
+        self.name
+    }
+
     async fn send(&self, request: Request) -> Result<Response> {
         let change = PendingChange::of_group(self.caller, &request);
         let result =
@@ -360,6 +364,9 @@ pub(crate) async fn reset(caller: &Caller, reset: ResetOffsets, as_share_group: 
     check_partitions(caller, Operation::Read, moved.chain(reset.forget.iter().copied()))?;
     topic::ensure_offsets_topic(&*caller.context.metadata).await?;
     tracing::info!(%group, principal = caller.principal, "resetting a group's offsets");
+    if as_share_group {
+        set_up_share_group(caller, &group).await?;
+    }
     let request = if as_share_group || authorized.is_share_group().await? {
         let ResetOffsets { group, offsets, forget, is_partial_undo, principal } = reset;
         let starts = Vec::from_iter(offsets.iter().map(|it| (it.partition, it.offset)));
@@ -371,6 +378,21 @@ pub(crate) async fn reset(caller: &Caller, reset: ResetOffsets, as_share_group: 
     match authorized.send(request).await? {
         Response::Done | Response::Share(ShareResponse::Done) => Ok(()),
         _ => Err(unexpected_response()),
+    }
+}
+
+/// Gives a group the settings of a new share group, if a reset is about to create it. The reset reports why it cannot.
+pub(crate) async fn set_up_share_group(caller: &Caller, name: &str) -> Result<()> {
+    if group_name::check(name).is_err()
+        || !access::is_allowed(&caller.image(), caller.requester(), Operation::Alter, Resource::Group(name))
+    {
+        return Ok(());
+    }
+    match (AuthorizedGroup { caller, name }).description().await {
+        Err(error) if error.code == ErrorCode::UnknownGroup => {
+            share::creation::set_up(caller, name, &Default::default()).await
+        }
+        _ => Ok(()),
     }
 }
 
@@ -417,6 +439,9 @@ pub(crate) async fn delete(caller: &Caller, group: &str) -> Result<()> {
     match authorized.send(Request::DeleteGroup { group: group.into() }).await? {
         Response::Done => {
             tracing::info!(group, principal = caller.principal, "group deleted");
+            if let Err(error) = share::creation::tear_down(caller, group).await {
+                tracing::warn!(group, %error, "the deleted share group keeps the settings that it got at its creation");
+            }
             Ok(())
         }
         _ => Err(unexpected_response()),

@@ -380,4 +380,5 @@ fn has_same_access(before: &Image, now: &Image) -> bool {
         && before.revoked_serials().eq(now.revoked_serials())
         // The logs of a soft-deleted topic stay open, so only a new check of the permissions ends its streams.
         && !now.has_new_soft_deletion(before)
+        && !now.has_new_letter_origins(before)
 }

@@ -39,7 +39,7 @@ impl Attachment {
         let shares = &self.share.shares;
         let claim = Claim {
             group: self.share.account.group.clone(),
-            member: self.holder.0.clone(),
+            member: self.holder.id.0.clone(),
             partition: self.share.log.id(),
             number: shares.claims.sent.fetch_add(1, Relaxed),
         };

@@ -8,8 +8,8 @@ use bytes::Bytes;
 use quire_base::budget::{Account, Budget};
 use quire_base::log_throttle::LogThrottle;
 use quire_base::tasks::spawn_blocking;
-use quire_engine::controller::Image;
 use quire_engine::controller::image::Topic;
+use quire_engine::controller::{Image, Request};
 use quire_engine::group_config::ShareConfig;
 use quire_engine::share::{DueLetters, RejectCause};
 use quire_host::clock::{Clock, SystemClock};
@@ -46,6 +46,17 @@ pub(crate) struct DeadLetters {
     warnings: Arc<LogThrottle>,
 }
 
+/// The dead-letter topic for the rejected records of one partition.
+pub(crate) struct Destination {
+    topic: Arc<Topic>,
+    source: Arc<Topic>,
+    partition: PartitionIndex,
+    isolation: IsolationLevel,
+    /// Whether only the readers of `source` may read the letters.
+    is_guarded: bool,
+    pub(super) takes_copies: bool,
+}
+
 /// The fields that the letters of one batch share.
 struct LetterBatch {
     group: Arc<str>,
@@ -59,16 +70,29 @@ struct LetterBatch {
 impl DeadLetters {
     /// Serves the appends of all brokers, this one included.
     pub(crate) fn start(cluster: &ClusterView, partitions: Partitions, clock: SystemClock) -> DeadLetters {
-        cluster.peers.register(request_kind!(DeadLetters), partitions, |partitions, _, request| async move {
-            let Some(topic) = TopicId::from_slice(&request.topic_id) else {
-                return failure(ErrorCode::InvalidRequest, "the topic id is malformed");
-            };
-            let id = TopicPartition { topic, partition: PartitionIndex(request.partition) };
-            match append_as_leader(&partitions, id, request.batch).await {
-                Ok(()) => response::Body::DeadLetters(DeadLettersResponse {}),
-                Err(error) => failure(error.code, error.message),
-            }
-        });
+        cluster.peers.register(
+            request_kind!(DeadLetters),
+            (partitions, cluster.metadata.changes()),
+            |(partitions, images), _, request| async move {
+                let Some(topic) = TopicId::from_slice(&request.topic_id) else {
+                    return failure(ErrorCode::InvalidRequest, "the topic id is malformed");
+                };
+                let is_listed =
+                    images.borrow().topic(topic).is_some_and(|topic| has_origin(topic, &request.origin));
+                if !request.origin.is_empty() && !is_listed {
+                    return failure(
+                        ErrorCode::Unavailable,
+                        "the topic does not list the origin of the letters yet",
+                    );
+                }
+
+                let id = TopicPartition { topic, partition: PartitionIndex(request.partition) };
+                match append_as_leader(&partitions, id, request.batch).await {
+                    Ok(()) => response::Body::DeadLetters(DeadLettersResponse {}),
+                    Err(error) => failure(error.code, error.message),
+                }
+            },
+        );
         DeadLetters { cluster: cluster.clone(), clock, builds: build_budget(), warnings: Arc::default() }
     }
 
@@ -76,35 +100,47 @@ impl DeadLetters {
         self.builds.open_account(user)
     }
 
-    /// Fails if the group's topic takes no dead letters.
-    pub(crate) fn check_topic(&self, group: &str, config: &ShareConfig) -> Result<()> {
-        find_topic(&self.cluster.metadata.image(), config)
-            .map(drop)
-            .inspect_err(|error| self.warn(group, error))
-    }
-
-    /// Whether the letters get copies of the records of `origin`.
-    pub(crate) fn may_copy(&self, group: &str, origin: TopicPartition, config: &ShareConfig) -> Result<bool> {
-        if !config.copies_record {
-            return Ok(false);
-        }
-        let image = self.cluster.metadata.image();
+    /// Returns where the letters of a partition go. It creates a missing topic, and adds the origin to a guarded one.
+    pub(crate) async fn prepare(
+        &self,
+        group: &str,
+        origin: TopicPartition,
+        config: &ShareConfig,
+    ) -> Result<Destination> {
+        let metadata = &self.cluster.metadata;
+        let mut image = metadata.image();
         // The image must have the user who chose this dead-letter topic, and not the user of a later change.
         if image.group_config(group).share != *config {
             return Err(RequestError::unavailable("the group's settings are changing"));
         }
-        let Some(topic) = image.topic(origin.topic) else { return Ok(false) };
-        let Some(user) = image.user_barring_copies(group, &topic.name) else { return Ok(true) };
-        if self.warnings.try_log().is_some() {
-            let topic = &*topic.name;
-            tracing::warn!(
-                group,
-                user,
-                topic,
-                "dead letters get no copies: the user who set them up may not read the topic"
-            );
+        let source = image
+            .topic(origin.topic)
+            .cloned()
+            .ok_or_else(|| RequestError::unavailable("the records' topic was deleted"))?;
+        let is_guarded = image.has_guarded_letters(group);
+        let takes_copies = config.copies_record && self.may_copy(&image, group, &source.name);
+
+        let known = find_topic(&image, config)?;
+        if is_guarded && !known.is_some_and(|topic| has_origin(topic, &source.name)) {
+            metadata
+                .propose(Request::PrepareDeadLetters {
+                    group: group.to_owned(),
+                    origin: source.name.to_string(),
+                })
+                .await?;
+            image = metadata.image();
         }
-        Ok(false)
+        let topic = find_topic(&image, config)?
+            .cloned()
+            .ok_or_else(|| RequestError::unavailable("the dead-letter topic was deleted"))?;
+        Ok(Destination {
+            topic,
+            source,
+            partition: origin.partition,
+            isolation: config.isolation,
+            is_guarded,
+            takes_copies,
+        })
     }
 
     /// Appends one batch with the first letters of `due`, which is not empty. Returns the offset below which the letters are committed.
@@ -112,55 +148,65 @@ impl DeadLetters {
     pub(crate) async fn write(
         &self,
         account: &GroupAccount,
-        origin: TopicPartition,
-        config: &ShareConfig,
+        destination: &Destination,
         due: Vec<DueLetters>,
         batches: Vec<Bytes>,
     ) -> Result<Offset> {
         let ClusterView { metadata, peers, .. } = &self.cluster;
-        let image = metadata.image();
-        let topic = find_topic(&image, config)?;
-        let source = image
-            .topic(origin.topic)
-            .ok_or_else(|| RequestError::unavailable("the records' topic was deleted"))?;
-        let group = &account.group;
+        let Destination { topic, source, .. } = destination;
         let turn = account.letter_builds.reserve(BUILD_UNITS).await;
         let letters = LetterBatch {
-            group: group.clone(),
+            group: account.group.clone(),
             topic: source.name.clone(),
-            partition: origin.partition,
+            partition: destination.partition,
             // The controller's clock may be ahead, and a replay does not read the original of a letter that is older than its topic.
             now: self.clock.now().timestamp.max(source.created_at),
             bytes_max: topic.config.message_bytes_max.min(BATCH_BYTES_MAX),
-            isolation: config.isolation,
+            isolation: destination.isolation,
         };
         let built = spawn_blocking(move || {
             let _turn = turn;
             letters.build(&due, &batches)
         });
         let (batch, end) = built.await.map_err(|_| RequestError::shutting_down())?;
-        let partition = origin.partition.0 % topic.partitions.len() as u32;
+
+        let partition = destination.partition.0 % topic.partitions.len() as u32;
+        let origin = if destination.is_guarded { source.name.to_string() } else { String::new() };
         let request = request::Body::DeadLetters(DeadLettersRequest {
             topic_id: topic.id.0.to_vec().into(),
             partition,
             batch,
+            origin,
         });
         let id = TopicPartition { topic: topic.id, partition: PartitionIndex(partition) };
         let appended =
             call_leader(metadata, id, |leader, time_max| peers.call_for_clients(leader, request, time_max))
                 .await;
-        appended
-            .map(|()| end)
-            .map_err(|error| {
-                RequestError::new(error.code, sentence!("{}: {}", image.partition_name(id), error.message))
-            })
-            .inspect_err(|error| self.warn(group, error))
+        appended.map(|()| end).map_err(|error| {
+            RequestError::new(
+                error.code,
+                sentence!("{}: {}", metadata.image().partition_name(id), error.message),
+            )
+        })
     }
 
-    fn warn(&self, group: &str, error: &RequestError) {
+    pub(super) fn warn(&self, group: &str, error: &RequestError) {
         if self.warnings.try_log().is_some() {
             tracing::warn!(group, %error, "rejected records wait, because their dead letters cannot be written");
         }
+    }
+
+    fn may_copy(&self, image: &Image, group: &str, topic: &str) -> bool {
+        let Some(user) = image.user_barring_copies(group, topic) else { return true };
+        if self.warnings.try_log().is_some() {
+            tracing::warn!(
+                group,
+                user,
+                topic,
+                "dead letters get no copies: the user who set them up may not read the topic"
+            );
+        }
+        false
     }
 }
 
@@ -168,19 +214,23 @@ fn build_budget() -> Arc<Budget> {
     Budget::new(BUILDS_MAX * BUILD_UNITS, BUILD_UNITS)
 }
 
-fn find_topic<'a>(image: &'a Image, config: &ShareConfig) -> Result<&'a Topic> {
+/// Returns the group's dead-letter topic, if it exists. Fails if it can take no letters.
+fn find_topic<'a>(image: &'a Image, config: &ShareConfig) -> Result<Option<&'a Arc<Topic>>> {
     let name = config.dead_letter_topic.as_deref().unwrap_or_default();
     let why = match image.topic_named(name) {
         _ if !name.starts_with(TOPIC_PREFIX) => {
             format!("cannot take dead letters, because its name does not start with {TOPIC_PREFIX:?}")
         }
-        None => format!("does not exist; create it with {TOPIC_SETTING}=true"),
         Some(topic) if !is_on(&topic.notes.inert, TOPIC_SETTING) => {
             format!("needs the setting {TOPIC_SETTING}=true")
         }
-        Some(topic) => return Ok(topic),
+        found => return Ok(found),
     };
     Err(RequestError::new(ErrorCode::NotPossible, format!("topic {name:?} {why}")))
+}
+
+fn has_origin(topic: &Topic, origin: &str) -> bool {
+    topic.letter_origins().any(|listed| listed == origin)
 }
 
 impl LetterBatch {
@@ -207,6 +257,8 @@ impl LetterBatch {
             {
                 letter.key = original.key;
                 letter.value = original.value;
+                // The letter's own headers come last, because the last header of a name counts.
+                letter.headers.splice(..0, original.headers);
                 if may_be_aborted {
                     letter
                         .headers
@@ -215,7 +267,7 @@ impl LetterBatch {
             }
             if builder.encoded_len() + BatchBuilder::record_len_max(&letter) > self.bytes_max {
                 if builder.is_empty() {
-                    return (self.build_oversized(letter), Offset(offset.0 + 1));
+                    return (self.build_oversized(&letter, self.headers(run, offset)), Offset(offset.0 + 1));
                 }
                 break;
             }
@@ -225,25 +277,28 @@ impl LetterBatch {
         (builder.finish().expect("the letters fit"), end)
     }
 
-    fn build_oversized(&self, letter: Record) -> Bytes {
+    fn build_oversized(&self, letter: &Record, own_headers: Vec<Header>) -> Bytes {
         let encode = |letter: &Record, compression| {
             let mut builder = BatchBuilder::new(compression);
             builder.push(letter, self.now).and_then(|()| builder.finish())
         };
-        match encode(&letter, Compression::Zstd) {
+        match encode(letter, Compression::Zstd) {
             Ok(batch) if batch.len() <= self.bytes_max => batch,
             // The key goes too, because a key without a value is the copy of a tombstone.
-            _ => encode(&Record { key: None, value: None, ..letter }, Compression::None)
-                .expect("the headers fit any topic"),
+            _ => encode(
+                &Record { key: None, value: None, timestamp: None, headers: own_headers },
+                Compression::None,
+            )
+            .expect("the headers fit any topic"),
         }
     }
 
     fn headers(&self, run: &DueLetters, offset: Offset) -> Vec<Header> {
-        // Programs match on Kafka's texts.
-        let cause = match run.cause {
+        // Kafka's clients send no error, and their programs match on Kafka's texts.
+        let cause = run.error.as_deref().unwrap_or(match run.cause {
             RejectCause::Member => "Offset rejected by client.",
             RejectCause::DeliveryLimit => "Offset delivery count exceeded the threshold.",
-        };
+        });
         let values: [&dyn ToString; 6] =
             [&self.topic, &self.partition.0, &offset.0, &self.group, &run.deliveries, &cause];
         let header = |(key, value): (&str, &dyn ToString)| Header {
@@ -272,6 +327,7 @@ mod tests {
             end: Offset(end),
             deliveries: 4,
             cause: RejectCause::Member,
+            error: None,
         };
         let letters = LetterBatch {
             group: "g".into(),

@@ -15,6 +15,7 @@ use futures_util::future::BoxFuture;
 use quire_base::budget::{Account, Budget, Reservation};
 use quire_base::log_throttle::LogThrottle;
 use quire_base::threads::spawn_task;
+use quire_engine::share::ShareMember;
 use quire_host::clock::SystemClock;
 use quire_protocol::{ErrorCode, Offset, TopicPartition};
 use quire_shard::error::{RequestError, Result};
@@ -79,7 +80,7 @@ impl Shares {
         let ShareOptions { cluster, partitions, coordinators, archive, clock, metrics, memory_bytes } =
             options;
         let shares = Arc::new(Shares {
-            store: StateStore::start(&cluster.peers, coordinators),
+            store: StateStore::start(&cluster, coordinators),
             dead_letters: DeadLetters::start(&cluster, partitions, clock.clone()),
             letter_writers: Budget::new(rejected::WRITERS_MAX, rejected::WRITERS_PER_GROUP),
             memory: Budget::new(memory_bytes, memory_bytes / 2),
@@ -123,7 +124,7 @@ impl Shares {
     pub(crate) fn attach(
         self: &Arc<Self>,
         account: &Arc<GroupAccount>,
-        holder: &Holder,
+        holder: &ShareMember<Holder>,
         log: &PartitionHandle,
         initial: InitialOffset,
     ) -> Result<Attachment> {

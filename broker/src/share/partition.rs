@@ -11,13 +11,13 @@ use quire_base::threads::spawn_task;
 use quire_engine::Time;
 use quire_engine::group_config::ShareConfig;
 use quire_engine::share::{
-    AcknowledgeError, AcknowledgeKind, Acknowledgement, Acquired, LogBatch, RecordLimit, Revision,
-    SharePartition,
+    AcknowledgeError, AcknowledgeKind, Acknowledgement, Acquired, EarlierLock, LogBatch, Portion,
+    RecordLimit, Revision, ShareMember, SharePartition,
 };
 use quire_host::clock::Clock;
 use quire_host::metadata_log::Metadata;
 use quire_protocol::transaction::IsolationLevel;
-use quire_protocol::{LeaderEpoch, Offset, limits};
+use quire_protocol::{ErrorCode, LeaderEpoch, Offset, limits};
 use quire_shard::PartitionHandle;
 use quire_shard::error::{RequestError, Result};
 use tokio::sync::{Notify, oneshot};
@@ -33,11 +33,13 @@ pub(crate) struct LedShare {
     pub(super) shares: Arc<Shares>,
     pub(super) account: Arc<GroupAccount>,
     pub(super) log: PartitionHandle,
-    pub(super) leader_epoch: LeaderEpoch,
+    pub(crate) leader_epoch: LeaderEpoch,
     pub(super) state: Mutex<State>,
     /// Signals a change to store, or a token to check.
     pub(super) store_due: Notify,
     pub(super) letters_due: Notify,
+    /// Signals a pause, which may end before the task's timer does.
+    pub(super) pause_begun: Notify,
     /// The queue of waiting fetches, and its length.
     turns: Notify,
     waiting: AtomicUsize,
@@ -89,7 +91,7 @@ pub(crate) struct Acquisition {
 /// A session's use of a share partition. Dropping it releases the session's records.
 pub(crate) struct Attachment {
     pub(crate) share: Arc<LedShare>,
-    pub(super) holder: Holder,
+    pub(super) holder: ShareMember<Holder>,
 }
 
 struct Waiting<'a>(&'a AtomicUsize);
@@ -109,6 +111,7 @@ impl LedShare {
             state: Mutex::default(),
             store_due: Notify::new(),
             letters_due: Notify::new(),
+            pause_begun: Notify::new(),
             turns: Notify::new(),
             waiting: AtomicUsize::new(0),
             cursor: Mutex::default(),
@@ -118,7 +121,7 @@ impl LedShare {
     }
 
     /// Returns `None` if it is closed.
-    pub(super) fn attach(self: &Arc<Self>, holder: &Holder) -> Option<Attachment> {
+    pub(super) fn attach(self: &Arc<Self>, holder: &ShareMember<Holder>) -> Option<Attachment> {
         let mut state = lock(&self.state);
         if state.closed_by.is_some() {
             return None;
@@ -153,14 +156,31 @@ impl LedShare {
         lock(&self.cursor)
     }
 
-    pub(crate) fn next_read(&self, records: u64) -> Option<NextRead> {
+    /// Whether some member could acquire a record.
+    pub(crate) fn has_available_records(&self) -> bool {
+        self.limit_to_log(|machine| machine.first_available().map(|first| first..Offset::MAX)).is_some()
+    }
+
+    /// Counts the unfinished records; 0 unless the partition is loaded.
+    pub(crate) fn lag(&self) -> u64 {
+        lock(&self.state)
+            .machine
+            .as_ref()
+            .map_or(0, |machine| machine.lag(self.log.reader().high_watermark()))
+    }
+
+    /// Returns the part of the machine's offsets that the log can deliver, if there is one.
+    fn limit_to_log(
+        &self,
+        choose: impl FnOnce(&SharePartition<Holder>) -> Option<Range<Offset>>,
+    ) -> Option<NextRead> {
         let mut state = lock(&self.state);
         if state.token != TokenStatus::Valid {
             return None;
         }
         let machine = state.machine.as_mut()?;
         machine.on_log_start(self.log.log_start());
-        let offsets = machine.next_read(records)?;
+        let offsets = choose(machine)?;
         // The machine gets changed settings only with its next change.
         let isolation = self.config().isolation;
         let end = match isolation {
@@ -192,7 +212,7 @@ impl LedShare {
 
     /// Wakes the first waiting fetch if records are available. That one calls this again after it has acquired some.
     pub(crate) fn offer(&self) {
-        if self.next_read(1).is_some() {
+        if self.has_available_records() {
             self.turns.notify_one();
         }
     }
@@ -262,6 +282,10 @@ impl State {
 }
 
 impl Attachment {
+    pub(crate) fn next_read(&self, records: u64) -> Option<NextRead> {
+        self.share.limit_to_log(|machine| machine.next_read(&self.holder, records))
+    }
+
     pub(crate) fn must_acknowledge_first(&self) -> bool {
         lock(&self.share.state)
             .machine
@@ -274,7 +298,10 @@ impl Attachment {
     }
 
     pub(crate) fn is_next_last_delivery(&self) -> bool {
-        lock(&self.share.state).machine.as_ref().is_some_and(SharePartition::is_next_last_delivery)
+        lock(&self.share.state)
+            .machine
+            .as_ref()
+            .is_some_and(|machine| machine.next_portion(&self.holder) == Portion::Alone)
     }
 
     /// Locks records of the batches that were read from `from`. Also returns whether they have failed so often that they need a
@@ -287,13 +314,40 @@ impl Attachment {
     ) -> (Vec<Acquired>, bool) {
         let end = self.share.epoch_end();
         let batches = &batches[..batches.partition_point(|batch| batch.end <= end)];
-        let acquired = self.share.change(|machine, now| match machine.is_next_throttled() {
+        let acquired = self.share.change(|machine, now| match machine.next_portion(&self.holder) {
             // The setting has changed since the read, which may not have marked the aborted batches.
             _ if machine.config().isolation != isolation => (Vec::new(), false),
-            true if !is_first || (machine.is_next_last_delivery() && !is_claimed) => (Vec::new(), true),
-            is_alone => (machine.acquire(now, &self.holder, from, batches.iter().copied(), limit), is_alone),
+            Portion::Halved if !is_first => (Vec::new(), true),
+            Portion::Alone if !is_first || !is_claimed => (Vec::new(), true),
+            portion => {
+                let acquired = machine.acquire(now, &self.holder, from, batches.iter().copied(), limit);
+                (acquired, matches!(portion, Portion::Halved | Portion::Alone))
+            }
         });
         acquired.unwrap_or_default()
+    }
+
+    /// Locks the records again that the member acquired before this load. Fails unless the partition is loaded.
+    pub(crate) fn reclaim(&self, locks: &[EarlierLock]) -> Result<()> {
+        let LedShare { log, leader_epoch, .. } = &*self.share;
+        // After an unclean election, the offsets from the next epoch's start on belong to other records.
+        let is_lost = |lock: &EarlierLock| {
+            lock.offsets.end
+                > log.reader().epochs().start_after(lock.leader_epoch).min(log.reader().end_offset())
+        };
+        if locks.iter().any(is_lost) {
+            return Err(RequestError::new(
+                ErrorCode::NotPossible,
+                "the partition has lost the records that the member held",
+            ));
+        }
+
+        let reclaimed = self.share.change(|machine, now| {
+            locks.iter().for_each(|lock| machine.reclaim(now, *leader_epoch, &self.holder, lock));
+        });
+        reclaimed.ok_or_else(|| {
+            RequestError::unavailable("the partition's leader is loading the share group's state")
+        })
     }
 
     /// Applies acknowledgements, and returns the receiver of their commit. Returns `None` unless the partition is loaded.
@@ -305,18 +359,21 @@ impl Attachment {
         let applied = self.share.change_in(&mut state, |machine, now| {
             let start = machine.start();
             machine
-                .acknowledge(now, &self.holder, acknowledgements)
+                .acknowledge(now, &self.holder.id, acknowledgements)
                 .inspect(|_| self.count(acknowledgements, start))
         });
         let commit = applied.transpose().map(|revision| Some(state.watch_commit(revision?)));
         drop(state);
+        if acknowledgements.iter().any(|acknowledgement| !acknowledgement.pause.is_zero()) {
+            self.share.pause_begun.notify_one();
+        }
         self.share.offer();
         commit
     }
 
     fn count(&self, acknowledgements: &[Acknowledgement], start: Offset) {
         let metrics = &self.share.shares.metrics;
-        for Acknowledgement { first, end, kind } in acknowledgements {
+        for Acknowledgement { first, end, kind, .. } in acknowledgements {
             let counter = match kind {
                 AcknowledgeKind::Accept => &metrics.accepted,
                 AcknowledgeKind::Release | AcknowledgeKind::Return | AcknowledgeKind::GiveUp => {
@@ -332,8 +389,11 @@ impl Attachment {
 
 impl Drop for Attachment {
     fn drop(&mut self) {
-        let released = self.share.change(|machine, _| machine.release_member(&self.holder));
-        self.share.shares.metrics.released.increment(released.unwrap_or(0));
+        // A session that ends with the leadership is no crash, and its member can reclaim the locks at the next leader.
+        if self.share.check_leading().is_ok() && !self.share.shares.stopping.is_requested() {
+            let released = self.share.change(|machine, _| machine.release_member(&self.holder.id));
+            self.share.shares.metrics.released.increment(released.unwrap_or(0));
+        }
         lock(&self.share.state).sessions -= 1;
         self.share.offer();
     }

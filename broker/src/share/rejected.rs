@@ -27,8 +27,13 @@ impl LedShare {
         loop {
             // Each append leads to a commit, which signals the letters that remain.
             self.letters_due.notified().await;
+            let mut has_failed = false;
             while let Err(error) = Box::pin(self.write_first_letters()).await {
-                lock(&self.state).letter_error = Some(error.message.into());
+                // The first append to a new topic fails while its leader opens the log.
+                if std::mem::replace(&mut has_failed, true) {
+                    self.shares.dead_letters.warn(&self.account.group, &error);
+                    lock(&self.state).letter_error = Some(error.message.into());
+                }
                 sleep(RETRY_PAUSE).await;
             }
             lock(&self.state).letter_error = None;
@@ -43,10 +48,10 @@ impl LedShare {
         let Some((mut due, config)) = found.filter(|(due, _)| !due.is_empty()) else { return Ok(()) };
         let group = &self.account.group;
         let letters = &self.shares.dead_letters;
-        letters.check_topic(group, &config)?;
+        let destination = letters.prepare(group, self.log.id(), &config).await?;
         let offsets = due[0].first.max(self.log.log_start())..due[due.len() - 1].end;
         let mut batches = Vec::new();
-        if letters.may_copy(group, self.log.id(), &config)? && !offsets.is_empty() {
+        if destination.takes_copies && !offsets.is_empty() {
             let read_end;
             (batches, read_end) = match self.read_originals(offsets.clone()).await {
                 // No repair will come, so the record gets a letter with only headers.
@@ -60,7 +65,7 @@ impl LedShare {
                 range.first < range.end
             });
         }
-        let end = letters.write(&self.account, self.log.id(), &config, due.clone(), batches).await?;
+        let end = letters.write(&self.account, &destination, due.clone(), batches).await?;
         self.change(|machine, _| machine.on_letters_appended(&due, end));
         Ok(())
     }

@@ -95,6 +95,7 @@ impl Shares {
             held_ms,
             deliveries: status.deliveries.into(),
             acquired: status.acquired,
+            postponed: status.postponed,
             is_at_lock_limit: status.is_at_lock_limit,
             dead_letters: status.rejected,
             dead_letter_error: state.letter_error.clone().filter(|_| status.rejected > 0),

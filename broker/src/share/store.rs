@@ -18,11 +18,12 @@ use quire_protocol::{
 };
 use quire_shard::error::{RequestError, Result};
 use tokio::sync::{Semaphore, mpsc, oneshot};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::{LEADERS_ACCOUNT, lock};
+use crate::cluster::ClusterView;
 use crate::coordinator::Coordinators;
-use crate::peers::{Peers, failure, request_kind};
+use crate::peers::{failure, request_kind};
 
 /// How long a request is repeated. It outlasts a coordinator's failover, and ends before the request timeout of clients.
 const RETRY_TIME_MAX: Duration = Duration::from_secs(15);
@@ -36,26 +37,30 @@ const MESSAGE_BYTES: usize = limits::PEER_MESSAGE_BYTES_MAX / 4;
 type Queued = (ShareOperation, oneshot::Sender<Result<ShareResponse>>);
 
 pub(super) struct StateStore {
-    peers: Peers,
+    cluster: ClusterView,
     coordinators: Arc<Coordinators>,
     /// A queue for each coordinator, so that one that cannot commit delays no other.
     queues: Mutex<HashMap<(BrokerId, PartitionIndex), mpsc::Sender<Queued>>>,
 }
 
 impl StateStore {
-    pub(super) fn start(peers: &Peers, coordinators: Coordinators) -> StateStore {
+    pub(super) fn start(cluster: &ClusterView, coordinators: Coordinators) -> StateStore {
         let coordinators = Arc::new(coordinators);
-        peers.register(
+        cluster.peers.register(
             request_kind!(ShareStates),
-            Arc::downgrade(&coordinators),
-            |coordinators, _, request| async move {
-                match coordinators.upgrade() {
-                    Some(coordinators) => response::Body::ShareStates(respond(&coordinators, request).await),
-                    None => failure(ErrorCode::ShuttingDown, "the broker is shutting down"),
-                }
+            (Arc::downgrade(&coordinators), cluster.metadata.applied()),
+            |(coordinators, applied), _, request| async move {
+                let Some(coordinators) = coordinators.upgrade() else {
+                    return failure(ErrorCode::ShuttingDown, "the broker is shutting down");
+                };
+                let outcomes = respond(&coordinators, request).await;
+                let is_load =
+                    |outcome: &ShareOutcome| matches!(outcome.kind, Some(Kind::Loaded(_) | Kind::NoState(_)));
+                let metadata_applied = if outcomes.iter().any(is_load) { *applied.borrow() } else { 0 };
+                response::Body::ShareStates(ShareStatesResponse { outcomes, metadata_applied })
             },
         );
-        StateStore { peers: peers.clone(), coordinators, queues: Mutex::default() }
+        StateStore { cluster: cluster.clone(), coordinators, queues: Mutex::default() }
     }
 
     /// Sends a load, write or check. Repeating is safe: a late write has an old sequence, and a late load only causes another.
@@ -77,12 +82,12 @@ impl StateStore {
 
     async fn send_once(&self, request: &ShareRequest) -> Result<ShareResponse> {
         let location = self.coordinators.locate(request.group())?;
-        if location.leader == self.peers.own_id() {
+        if location.leader == self.cluster.peers.own_id() {
             return send_locally(&self.coordinators, request.clone()).await;
         }
         let start = || {
             let (queue, queued) = mpsc::channel(OPERATIONS_PER_REQUEST);
-            spawn_task("share states", send_batches(self.peers.clone(), location.leader, queued));
+            spawn_task("share states", send_batches(self.cluster.clone(), location.leader, queued));
             queue
         };
         let queue = lock(&self.queues)
@@ -102,7 +107,7 @@ pub(crate) fn is_temporary(error: &RequestError) -> bool {
     error.code.is_retriable() && error.code != ErrorCode::LimitExceeded
 }
 
-async fn send_batches(peers: Peers, coordinator: BrokerId, mut queued: mpsc::Receiver<Queued>) {
+async fn send_batches(cluster: ClusterView, coordinator: BrokerId, mut queued: mpsc::Receiver<Queued>) {
     let in_flight = Arc::new(Semaphore::new(REQUESTS_MAX));
     while let Some((first, reply)) = queued.recv().await {
         let permit = in_flight.clone().acquire_owned().await;
@@ -119,21 +124,30 @@ async fn send_batches(peers: Peers, coordinator: BrokerId, mut queued: mpsc::Rec
             operations.push(operation);
             replies.push(reply);
         }
-        let peers = peers.clone();
+        let ClusterView { peers, metadata, .. } = cluster.clone();
         let body = request::Body::ShareStates(ShareStatesRequest { operations });
         spawn_task("share states", async move {
             let result = peers.call_for_clients(coordinator, body, limits::PEER_MESSAGE_TIME_MAX).await;
             drop(permit);
             let Ok(response::Body::ShareStates(response)) = result else { return };
-            for (reply, outcome) in replies.into_iter().zip(response.outcomes) {
-                let _ = reply.send(decode_response(outcome));
+
+            // A load must see the settings of a new group. Without them, it would skip the group's backlog.
+            let mut applied = metadata.applied();
+            let catching_up = applied.wait_for(|applied| *applied >= response.metadata_applied);
+            if timeout(limits::PEER_MESSAGE_TIME_MAX, catching_up)
+                .await
+                .is_ok_and(|caught_up| caught_up.is_ok())
+            {
+                for (reply, outcome) in replies.into_iter().zip(response.outcomes) {
+                    let _ = reply.send(decode_response(outcome));
+                }
             }
         });
     }
 }
 
 /// The response may cover only the first operations. The sender repeats the others.
-async fn respond(coordinators: &Coordinators, request: ShareStatesRequest) -> ShareStatesResponse {
+async fn respond(coordinators: &Coordinators, request: ShareStatesRequest) -> Vec<ShareOutcome> {
     let apply = |operation| async move { send_locally(coordinators, decode_request(operation)?).await };
     let results = join_all(request.operations.into_iter().take(OPERATIONS_PER_REQUEST).map(apply)).await;
     let mut bytes = 0;
@@ -142,7 +156,7 @@ async fn respond(coordinators: &Coordinators, request: ShareStatesRequest) -> Sh
         bytes += outcome.encoded_len();
         has_room
     });
-    ShareStatesResponse { outcomes: outcomes.collect() }
+    outcomes.collect()
 }
 
 async fn send_locally(coordinators: &Coordinators, request: ShareRequest) -> Result<ShareResponse> {
@@ -171,6 +185,7 @@ fn encode_request(request: &ShareRequest) -> ShareOperation {
             token: Some(token.0),
             sequence: *sequence,
             state: Some(state.encode().into()),
+            details: state.encode_details().into(),
             ..on(partition)
         },
         ShareRequest::Check { partition, token, .. } => {
@@ -191,6 +206,7 @@ fn decode_request(operation: ShareOperation) -> Result<ShareRequest> {
         sequence,
         state,
         given_up,
+        details,
     } = operation;
     let topic = TopicId::from_slice(&topic_id).ok_or_else(malformed_error)?;
     let group = group.into();
@@ -202,9 +218,14 @@ fn decode_request(operation: ShareOperation) -> Result<ShareRequest> {
             leader_epoch: LeaderEpoch(leader_epoch),
             initial: initial.map(Offset),
         },
-        (Some(token), Some(state)) => {
-            ShareRequest::Write { group, partition, token, sequence, state: decode_state(&state)?, given_up }
-        }
+        (Some(token), Some(state)) => ShareRequest::Write {
+            group,
+            partition,
+            token,
+            sequence,
+            state: decode_state(&state, &details)?,
+            given_up,
+        },
         (Some(token), None) => ShareRequest::Check { group, partition, token },
     })
 }
@@ -213,7 +234,12 @@ fn encode_response(result: Result<ShareResponse>) -> ShareOutcome {
     let kind = match result {
         Ok(ShareResponse::Loaded { state, written_in, token }) => {
             let kind = Some(Kind::Loaded(state.encode().into()));
-            return ShareOutcome { kind, token: token.0, written_in: written_in.map(|epoch| epoch.0) };
+            return ShareOutcome {
+                kind,
+                details: state.encode_details().into(),
+                token: token.0,
+                written_in: written_in.map(|epoch| epoch.0),
+            };
         }
         Ok(ShareResponse::NoState) => Kind::NoState(true),
         Ok(ShareResponse::Fenced) => Kind::Fenced(true),
@@ -227,7 +253,7 @@ fn encode_response(result: Result<ShareResponse>) -> ShareOutcome {
 fn decode_response(outcome: ShareOutcome) -> Result<ShareResponse> {
     match outcome.kind.ok_or_else(malformed_error)? {
         Kind::Loaded(state) => Ok(ShareResponse::Loaded {
-            state: decode_state(&state)?,
+            state: decode_state(&state, &outcome.details)?,
             written_in: outcome.written_in.map(LeaderEpoch),
             token: ShareToken(outcome.token),
         }),
@@ -238,8 +264,10 @@ fn decode_response(outcome: ShareOutcome) -> Result<ShareResponse> {
     }
 }
 
-fn decode_state(bytes: &[u8]) -> Result<ShareState> {
-    ShareState::decode(bytes).map_err(|_| malformed_error())
+fn decode_state(bytes: &[u8], details: &[u8]) -> Result<ShareState> {
+    let mut state = ShareState::decode(bytes).map_err(|_| malformed_error())?;
+    state.decode_details(details);
+    Ok(state)
 }
 
 fn malformed_error() -> RequestError {

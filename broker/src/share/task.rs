@@ -6,6 +6,7 @@ use std::time::Duration;
 use quire_base::budget::Reservation;
 use quire_engine::group::{ShareRequest, ShareResponse, ShareToken};
 use quire_engine::share::{SharePartition, ShareState};
+use quire_host::clock::Clock;
 use quire_protocol::{ErrorCode, LeaderEpoch, Offset};
 use quire_shard::error::{RequestError, Result};
 use quire_shard::not_leader_error;
@@ -15,7 +16,7 @@ use super::partition::{LedShare, TokenStatus};
 use super::{InitialOffset, LEADERS_ACCOUNT, is_temporary, lock};
 use crate::archive::reader::ArchivedLog;
 
-/// How often a partition without traffic applies changed settings, and is unloaded if it has no session.
+/// How often a partition stores native members' locks. Also how often one without traffic applies changed settings, and is unloaded if it has no session.
 const TICK: Duration = Duration::from_secs(1);
 /// A session can outlive its member, and so a reset of the group. The token is therefore also checked this often.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
@@ -89,7 +90,7 @@ impl LedShare {
         }
         let ShareResponse::Loaded { state, written_in, token } = response else { return Err(fenced_error()) };
         self.reserve_runs(&state, memory)?;
-        let mut machine = SharePartition::new(&state, self.config());
+        let mut machine = SharePartition::new(self.shares.clock.now().time, &state, self.config());
         if let Some(epoch) = written_in {
             // After an unclean election, later epochs may already have reused the offsets of lost records.
             machine.truncate(self.start_after(epoch).await?);
@@ -128,7 +129,7 @@ impl LedShare {
         let group = self.account.group.clone();
         let partition = self.log.id();
         let machine = locked.machine.as_mut()?;
-        match machine.take_write() {
+        match machine.take_write(self.shares.clock.now().time) {
             Some(state) => {
                 let given_up = machine.take_given_up();
                 Some(ShareRequest::Write { group, partition, token, sequence, state, given_up })
@@ -158,7 +159,8 @@ impl LedShare {
     }
 
     fn reserve_runs(&self, state: &ShareState, memory: &mut Vec<Reservation>) -> Result<()> {
-        let steps = state.runs.len() / RUNS_PER_STEP;
+        let error_bytes = lock(&self.state).machine.as_ref().map_or(0, SharePartition::error_bytes);
+        let steps = (state.runs.len() + error_bytes / RUN_BYTES) / RUNS_PER_STEP;
         memory.truncate(steps);
         while memory.len() < steps {
             memory.push(self.account.reserve(RUNS_PER_STEP * RUN_BYTES)?);
@@ -174,14 +176,14 @@ impl LedShare {
             changes.changed().await.expect("the handle keeps the sender");
         }
         // Writes succeed until the next leader has loaded the state, and each spares the group a second delivery.
-        let last = lock(&self.state).commits.back().map(|(revision, _)| *revision);
+        let last = self.change(|machine, _| machine.store_locks());
         if let Some(commit) = last.map(|revision| lock(&self.state).watch_commit(revision)) {
             let _ = timeout(LAST_COMMIT_TIME_MAX, commit).await;
         }
         not_leader_error(self.log.role().leader)
     }
 
-    fn check_leading(&self) -> Result<()> {
+    pub(super) fn check_leading(&self) -> Result<()> {
         let role = self.log.role();
         if role.is_leading && role.leader_epoch == self.leader_epoch {
             Ok(())
@@ -193,14 +195,19 @@ impl LedShare {
     /// No lock is shorter than a tick, so a fetch never has to set a timer.
     async fn expire_until_unused(&self) {
         let mut checked_at = Instant::now();
+        let mut ticked_at = checked_at;
         loop {
+            if ticked_at.elapsed() >= TICK {
+                ticked_at = Instant::now();
+                self.change(|machine, _| machine.store_locks());
+            }
             let expires_in = self.change(|machine, now| Some(machine.deadline()?.since(now))).flatten();
             self.offer();
             if checked_at.elapsed() >= CHECK_INTERVAL {
                 checked_at = Instant::now();
                 self.check_token();
             }
-            sleep(expires_in.unwrap_or(TICK).min(TICK)).await;
+            let _ = timeout(expires_in.unwrap_or(TICK).min(TICK), self.pause_begun.notified()).await;
             let state = lock(&self.state);
             let is_done =
                 |machine: &SharePartition<_>| machine.is_stored() && machine.due_letters().next().is_none();

@@ -18,6 +18,8 @@ pub struct GroupSetting {
     pub is_set: bool,
     /// False for a setting of Kafka that is only stored and shown.
     pub has_effect: bool,
+    /// Whether a share group got the value when it was created. Deleting the group removes such a setting.
+    pub is_automatic: bool,
 }
 
 impl Admin {
@@ -29,8 +31,8 @@ impl Admin {
         let request = control::DescribeGroupConfigRequest { group: group.to_owned() };
         let (answer, _) = ask!(self, "describe group settings", DescribeGroupConfig, request);
         let settings = answer.settings.into_iter().map(|setting| {
-            let control::GroupSetting { name, value, is_set, has_effect } = setting;
-            GroupSetting { name, value, is_set, has_effect }
+            let control::GroupSetting { name, value, is_set, has_effect, is_automatic } = setting;
+            GroupSetting { name, value, is_set, has_effect, is_automatic }
         });
         Ok(settings.collect())
     }

@@ -16,9 +16,9 @@ pub struct ShareGroupReport {
     pub partitions: BTreeMap<TopicPartition, ShareProgress>,
     /// How long a member may hold a record without renewing its lock.
     pub lock_duration: Duration,
-    /// How often a record is delivered at most.
+    /// How often a record is attempted at most.
     pub delivery_limit: u32,
-    /// How many records of a partition may be in flight.
+    /// How many records of a partition may be delivered and unfinished.
     pub locks_max: u32,
     /// The topic that receives rejected records.
     pub dead_letter_topic: Option<String>,
@@ -42,7 +42,9 @@ pub struct ShareProgress {
     pub rejected: u64,
     /// How many the members hold; `None` if no member has fetched lately, or the leader did not respond.
     pub acquired: Option<u64>,
-    /// Whether the leader delivers no new record until the oldest one is finished.
+    /// How many wait for the end of a back-off.
+    pub postponed: u64,
+    /// Whether the leader delivers no new record until an earlier one is finished.
     pub is_at_lock_limit: bool,
     /// The oldest unfinished record, if a member holds it.
     pub oldest: Option<HeldRecord>,
@@ -113,6 +115,7 @@ fn decode_progress(sent: control::ShareProgress) -> Option<(TopicPartition, Shar
         finished_retained: sent.finished_retained,
         rejected: sent.rejected,
         acquired: sent.acquired,
+        postponed: sent.postponed,
         is_at_lock_limit: sent.is_at_lock_limit,
         oldest: sent.oldest.map(|held| HeldRecord {
             offset: Offset(held.offset),

@@ -31,8 +31,8 @@ pub struct DeadLetter {
     pub attempts: u32,
     /// The error of the last attempt.
     pub error: String,
-    /// Whether a share group wrote the letter. It then lacks the original's headers, and `timestamp` is [`Timestamp::NONE`].
-    /// Unless the group copies records, it also lacks the key and value: read the original at `offset`.
+    /// Whether a share group wrote the letter. Then `timestamp` is [`Timestamp::NONE`].
+    /// If the group copies no records, the letter lacks the original's key, value and headers: read the original at `offset`.
     pub is_from_share_group: bool,
 }
 
@@ -108,9 +108,6 @@ impl DeadLetter {
     }
 }
 
-/// The longest error text in a header (bytes).
-const ERROR_BYTES_MAX: usize = 1024;
-
 pub(super) fn build_dead_letter(record: &ConsumedRecord, group: &str, attempts: u32, error: &str) -> Record {
     let added = [
         (DeadLetter::TOPIC_HEADER, record.topic.to_string()),
@@ -119,16 +116,18 @@ pub(super) fn build_dead_letter(record: &ConsumedRecord, group: &str, attempts: 
         (DeadLetter::TIMESTAMP_HEADER, record.timestamp.0.to_string()),
         (DeadLetter::GROUP_HEADER, group.to_owned()),
         (DeadLetter::ATTEMPTS_HEADER, attempts.to_string()),
-        (DeadLetter::ERROR_HEADER, error[..error.floor_char_boundary(ERROR_BYTES_MAX)].to_owned()),
+        (DeadLetter::ERROR_HEADER, error[..error.floor_char_boundary(share::ERROR_BYTES_MAX)].to_owned()),
     ];
     let added = added.map(|(key, text)| Header { key: key.into(), value: Some(Bytes::from(text)) });
     let headers = record.headers.iter().cloned().chain(added).collect();
     Record { key: record.key.clone(), value: record.value.clone(), timestamp: None, headers }
 }
 
-/// A share group copies no headers, so a letter with both kinds is a pool's.
+/// A letter has its record's headers first, so the last header of either kind tells who wrote it.
 fn is_from_pool(headers: &[Header]) -> bool {
-    headers.iter().any(|header| DeadLetter::HEADERS.contains(&header.key.as_str()))
+    let mut names = headers.iter().rev().map(|header| header.key.as_str());
+    let last = names.find(|name| DeadLetter::HEADERS.contains(name) || share::HEADERS.contains(name));
+    last.is_some_and(|name| DeadLetter::HEADERS.contains(&name))
 }
 
 fn parse_header<T: FromStr>(headers: &[Header], name: &str) -> Option<T> {

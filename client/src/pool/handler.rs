@@ -71,7 +71,8 @@ impl Attempt {
     }
 
     /// Returns the number of this attempt, from 1. In a pool, the count starts again when the partition is assigned again. In a
-    /// share group it is the record's delivery count, over all members.
+    /// share group it is the record's delivery count, over all members. That includes deliveries that a crash has ended, although
+    /// those do not use up the record's attempts.
     pub fn number(&self) -> u32 {
         self.records[self.index].1
     }

@@ -109,7 +109,7 @@ pub struct PoolStats {
     /// Partitions that the member processes.
     pub partitions: usize,
     /// Offsets from the oldest unfinished record to the last known high watermark, over those partitions. Updated every commit
-    /// interval. A member of a share group does not know its lag, and reports 0.
+    /// interval. A member of a share group counts the unfinished records of its partitions, also those of other members.
     pub lag: u64,
     /// Partitions that were given up with a started record unfinished, so that their next member repeats records. A member of a share
     /// group counts the handlers that its shutdown cancelled.

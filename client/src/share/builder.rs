@@ -1,13 +1,17 @@
 //! The settings of a share group's member, and its start.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use tokio::runtime::Handle;
+use tokio::sync::oneshot;
+use tokio::time::timeout;
 
 use crate::background::watch_runtime;
 use crate::client::Client;
 use crate::clock::bounded;
 use crate::consumer::ConsumeError;
+use crate::error::Error;
 use crate::group::membership::{Membership, Settings};
 use crate::group::random_member_id;
 use crate::pool::{
@@ -16,7 +20,7 @@ use crate::pool::{
 use crate::retry::{Backoff, Jitter, with_retries};
 
 use super::driver::{Driver, Workers};
-use super::member::Member;
+use super::member::{FirstJoin, Member};
 use super::scheduler::{Limits, Scheduler};
 
 /// How long [`ShareGroupBuilder::start`] waits for a broker.
@@ -36,11 +40,11 @@ const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// # }
 /// ```
 ///
-/// - `Ok` accepts the record. An error releases it after the back-off, and any member can get it next. [`HandlerError::dead`] rejects it.
-/// - The group's settings decide where it starts, how often a record is delivered, and whether there are dead letters. **By default a new
-///   group starts at the end of its topics, and skips a rejected record without a dead letter.**
-/// - The member renews a record's lock while the handler runs. If it loses the lock, as when the partition's leader changes, it cancels
-///   the handler, and the record is delivered again.
+/// - `Ok` accepts the record. After an error, any member gets it again once the back-off is over. [`HandlerError::dead`] rejects it.
+/// - A new group starts at the beginning of its topics, and skips aborted records. A record that is rejected, or that fails five times,
+///   becomes a dead letter in the topic `dlq.GROUP`. An existing group keeps its settings.
+/// - The member renews a record's lock while the handler runs, and keeps it when the partition's leader changes. If the member loses the
+///   lock, it cancels the handler, and the record is delivered again.
 /// - The member takes one record for each free worker. For quick handlers it also takes those that it can start within 10 ms.
 /// - Records have no order.
 #[derive(Debug, Clone)]
@@ -49,6 +53,17 @@ pub struct ShareGroupBuilder {
     client: Client,
     settings: Settings,
     limits: Limits,
+    /// The settings that the group must have, by their names.
+    stated: BTreeMap<String, String>,
+}
+
+/// Where a new share group starts to read its topics.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ShareStart {
+    /// At the oldest record, so that the jobs which are already waiting run too.
+    Beginning,
+    /// After the newest record at the time when the first member joins.
+    End,
 }
 
 impl Client {
@@ -61,12 +76,12 @@ impl Client {
         };
         let limits = Limits {
             workers: 1,
-            backoff: Backoff { first: Duration::from_secs(1), longest: Duration::from_secs(30) },
+            backoff: None,
             attempt_timeout: Duration::from_secs(3600),
             drain_timeout: Duration::from_secs(25),
             request_timeout: self.brokers().config().request_timeout,
         };
-        ShareGroupBuilder { client: self.clone(), settings, limits }
+        ShareGroupBuilder { client: self.clone(), settings, limits, stated: BTreeMap::new() }
     }
 }
 
@@ -85,10 +100,31 @@ impl ShareGroupBuilder {
         self
     }
 
-    /// How long the member keeps a failed record before it releases it. The pause doubles with each delivery, and occupies no worker.
-    /// Default 1 s, doubling up to 30 s.
+    /// Where a new group starts. Default [`ShareStart::Beginning`]. The member fails if an existing group has another start.
+    pub fn start_at(self, start: ShareStart) -> ShareGroupBuilder {
+        let value = match start {
+            ShareStart::Beginning => "earliest",
+            ShareStart::End => "latest",
+        };
+        self.state("share.auto.offset.reset", value.into())
+    }
+
+    /// How often a new group attempts a record before it becomes a dead letter, from 2 to 25. Default 5. The member fails if an
+    /// existing group has another limit.
+    pub fn delivery_limit(self, attempts: u32) -> ShareGroupBuilder {
+        self.state("share.delivery.count.limit", attempts.to_string())
+    }
+
+    /// The topic for a new group's dead letters. Its name must start with `dlq.`, and the user must be allowed to produce to it. The
+    /// brokers create it for the first letter. Default `dlq.GROUP`. The member fails if an existing group has another topic.
+    pub fn dead_letter_topic(self, topic: impl Into<String>) -> ShareGroupBuilder {
+        self.state("errors.deadletterqueue.topic.name", topic.into())
+    }
+
+    /// How long a failed record waits for its next attempt. The pause doubles with each failure. The broker keeps the record meanwhile,
+    /// so the pause outlasts the member. By default the pauses are 2, 10, 50 and then 250 s, each shortened randomly by up to a fifth.
     pub fn backoff(mut self, backoff: Backoff) -> ShareGroupBuilder {
-        self.limits.backoff = backoff;
+        self.limits.backoff = Some(backoff);
         self
     }
 
@@ -122,20 +158,43 @@ impl ShareGroupBuilder {
         F: Future<Output = Result<(), HandlerError>> + Send + 'static,
     {
         let job_factory = job_factory(handler, self.limits.attempt_timeout);
-        WorkerPool::start_and_run(self.start_within(Duration::MAX, job_factory), shutdown).await
+        let start = async {
+            self.check_topics(Duration::MAX).await?;
+            Ok(self.start_driver(job_factory)?.0)
+        };
+        WorkerPool::start_and_run(start, shutdown).await
     }
 
-    /// Like [`ShareGroupBuilder::build`], but first checks that every topic exists.
+    /// Like [`ShareGroupBuilder::build`], but first checks that every topic exists, and returns once the member has joined. The group
+    /// gets every record that is sent afterwards.
     ///
     /// # Errors
-    /// As [`ShareGroupBuilder::build`]; if a topic does not exist; or if no broker responds within a minute.
+    /// As [`ShareGroupBuilder::build`]; if a topic does not exist; if the group refuses the member; or if no broker responds within a minute.
     pub async fn start<H, F>(self, handler: H) -> Result<WorkerPool, PoolError>
     where
         H: FnOnce(Attempt) -> F + Clone + Send + 'static,
         F: Future<Output = Result<(), HandlerError>> + Send + 'static,
     {
         let job_factory = job_factory(handler, self.limits.attempt_timeout);
-        self.start_within(START_TIMEOUT, job_factory).await
+        let started_at = Instant::now();
+        self.check_topics(START_TIMEOUT).await?;
+        let (pool, joined) = self.start_driver(job_factory)?;
+
+        match timeout(START_TIMEOUT.saturating_sub(started_at.elapsed()), joined).await {
+            Ok(Ok(())) => Ok(pool),
+            Ok(Err(_)) => Err(pool
+                .run_until(std::future::pending::<()>())
+                .await
+                .expect_err("only a failure ends the member")),
+            Err(_) => {
+                let error = Error::TimedOut {
+                    address: "the coordinator".into(),
+                    what: "joining the group",
+                    after: START_TIMEOUT,
+                };
+                Err(ConsumeError::from(error).into())
+            }
+        }
     }
 
     /// Starts the member in the background without waiting for a broker. Topics that do not exist yet are consumed as soon as they do.
@@ -154,14 +213,15 @@ impl ShareGroupBuilder {
         F: Future<Output = Result<(), HandlerError>> + Send + 'static,
     {
         let job_factory = job_factory(handler, self.limits.attempt_timeout);
-        self.start_driver(job_factory)
+        Ok(self.start_driver(job_factory)?.0)
     }
 
-    async fn start_within(
-        self,
-        time_max: Duration,
-        job_factory: JobFactory,
-    ) -> Result<WorkerPool, PoolError> {
+    fn state(mut self, name: &str, value: String) -> ShareGroupBuilder {
+        self.stated.insert(name.to_owned(), value);
+        self
+    }
+
+    async fn check_topics(&self, time_max: Duration) -> Result<(), PoolError> {
         self.check_settings()?;
         let what = format!("the member of share group \"{}\" cannot start yet", self.settings.group);
         for topic in &self.settings.topics {
@@ -170,15 +230,17 @@ impl ShareGroupBuilder {
                 .await
                 .map_err(ConsumeError::from)?;
         }
-        self.start_driver(job_factory)
+        Ok(())
     }
 
-    fn start_driver(self, job_factory: JobFactory) -> Result<WorkerPool, PoolError> {
+    /// Also returns the signal that the member has joined.
+    fn start_driver(self, job_factory: JobFactory) -> Result<(WorkerPool, oneshot::Receiver<()>), PoolError> {
         self.check_settings()?;
         let background = self.client.background().map_err(ConsumeError::from)?;
         let workers = Workers { job_factory, runtime: Handle::current(), runtime_ended: watch_runtime() };
         let scheduler = Scheduler::new(Instant::now(), self.limits, Jitter::from_entropy());
         let handle = PoolHandle::new();
+        let (joined, has_joined) = oneshot::channel();
 
         let (client, of_driver) = (background.client.clone(), handle.clone());
         let task = background.thread.runtime.spawn(async move {
@@ -186,10 +248,16 @@ impl ShareGroupBuilder {
             let _owner = self.client;
             let group = self.settings.group.clone();
             let membership = Membership::new(Instant::now(), self.settings, random_member_id());
-            let member = Member::start(&client, group, membership, of_driver.clone());
+            let member = Member::start(
+                &client,
+                group,
+                membership,
+                FirstJoin { stated: self.stated, joined },
+                of_driver.clone(),
+            );
             Driver::new(client, member, scheduler, workers, of_driver).run().await
         });
-        Ok(WorkerPool::new(handle, task))
+        Ok((WorkerPool::new(handle, task), has_joined))
     }
 
     fn check_settings(&self) -> Result<(), ConsumeError> {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quire_protocol::batch::{BatchHeader, RecordView, Records};
 use quire_protocol::rpc::control::ShareFetchPartition;
-use quire_protocol::{Offset, TopicPartition};
+use quire_protocol::{LeaderEpoch, Offset, TopicPartition};
 
 use crate::consumer::{ConsumeError, ConsumedRecord};
 
@@ -16,13 +16,24 @@ use crate::consumer::{ConsumeError, ConsumedRecord};
 #[derive(Debug, PartialEq)]
 pub(super) struct AcquiredPartition {
     pub id: TopicPartition,
-    pub offsets: Vec<Range<Offset>>,
+    /// Ascending.
+    pub offsets: Vec<(Range<Offset>, Delivery)>,
     /// Each record with its delivery count.
     pub records: Vec<(ConsumedRecord, u32)>,
     /// Offsets whose records compaction has removed.
     pub gaps: Vec<Range<Offset>>,
     /// Offsets whose records are malformed.
     pub unreadable: Vec<(Range<Offset>, ConsumeError)>,
+}
+
+/// Identifies one delivery of a record, also to the partition's later leaders.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Delivery {
+    /// The delivery count, including this delivery.
+    pub number: u32,
+    /// How many earlier deliveries ended with a crash or a lost lock.
+    pub lost: u32,
+    pub leader_epoch: LeaderEpoch,
 }
 
 /// Keeps the batches that the broker sends only once, although several fetches acquire their records.
@@ -76,11 +87,17 @@ impl Decoder {
         };
         for range in &fetched.acquired {
             let offsets = Offset(range.first)..Offset(range.end);
-            if offsets.is_empty() || acquired.offsets.last().is_some_and(|last| last.end > offsets.start) {
+            if offsets.is_empty() || acquired.offsets.last().is_some_and(|(last, _)| last.end > offsets.start)
+            {
                 return Err("its acquired offsets do not ascend".into());
             }
             let first = open.partition_point(|batch| batch.end() <= offsets.start);
-            acquired.add_range(topic, offsets, range.deliveries, &mut open[first..]);
+            let delivery = Delivery {
+                number: range.deliveries,
+                lost: range.lost,
+                leader_epoch: LeaderEpoch(fetched.leader_epoch),
+            };
+            acquired.add_range(topic, offsets, delivery, &mut open[first..]);
         }
 
         if fetched.keeps_last_batch {
@@ -90,12 +107,26 @@ impl Decoder {
     }
 }
 
+impl Delivery {
+    /// The number of this attempt among those that count towards the group's limit.
+    pub(super) fn attempt(self) -> u32 {
+        self.number.saturating_sub(self.lost)
+    }
+}
+
 impl AcquiredPartition {
+    /// Returns the delivery of an offset, if the fetch has acquired it.
+    pub(super) fn delivery_of(&self, offset: Offset) -> Option<Delivery> {
+        let (offsets, delivery) =
+            self.offsets.get(self.offsets.partition_point(|(offsets, _)| offsets.end <= offset))?;
+        (offsets.start <= offset).then_some(*delivery)
+    }
+
     fn add_range(
         &mut self,
         topic: &Arc<str>,
         offsets: Range<Offset>,
-        deliveries: u32,
+        delivery: Delivery,
         batches: &mut [OpenBatch],
     ) {
         let mut next = offsets.start;
@@ -109,7 +140,7 @@ impl AcquiredPartition {
                     let (topic, partition) = (Arc::clone(topic), self.id.partition);
                     self.records.push((
                         ConsumedRecord { topic, partition, offset, timestamp, key, value, headers },
-                        deliveries,
+                        delivery.number,
                     ));
                     next = Offset(offset.0 + 1);
                 }
@@ -132,7 +163,7 @@ impl AcquiredPartition {
             }
         }
         self.add_gap(next..offsets.end);
-        self.offsets.push(offsets);
+        self.offsets.push((offsets, delivery));
     }
 
     fn add_gap(&mut self, offsets: Range<Offset>) {
@@ -182,9 +213,9 @@ fn open_records(header: &BatchHeader, bytes: &Bytes) -> Result<Peekable<Records>
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
+    use quire_protocol::Timestamp;
     use quire_protocol::batch::{self, BatchBuilder, Compression, Record};
     use quire_protocol::rpc::control::AcquiredRecords;
-    use quire_protocol::{LeaderEpoch, Timestamp};
 
     use super::*;
     use crate::fixtures::test_partition;
@@ -204,7 +235,7 @@ mod tests {
         ShareFetchPartition {
             acquired: ranges
                 .iter()
-                .map(|&(first, end)| AcquiredRecords { first, end, deliveries: 1 })
+                .map(|&(first, end)| AcquiredRecords { first, end, deliveries: 1, lost: 0 })
                 .collect(),
             batch_lengths: batches.iter().map(|batch| batch.len() as u32).collect(),
             keeps_last_batch: true,

@@ -180,7 +180,9 @@ impl Driver {
             }
         }
 
+        let lost = self.scheduler.counts().lost;
         let (actions, deadline) = self.scheduler.take_actions(now);
+        self.warn_of_losses(now, lost, &"no leader of their partition has responded in time");
         // New tasks, links and lookups register the waker in the next round.
         let has_more = !actions.is_empty() || self.lookup.is_some() != had_lookup;
         actions.into_iter().for_each(|action| self.execute(now, action));
@@ -207,16 +209,21 @@ impl Driver {
         while let Poll::Ready(Some(assignment)) = self.member.assignments.poll_recv(context) {
             match assignment {
                 Ok(assigned) => {
-                    self.lookup = Some(Box::pin(find_leaders(self.client.clone(), assigned.clone(), None)));
                     self.assigned = assigned;
+                    self.lookup =
+                        Some(Box::pin(find_leaders(self.client.clone(), self.wanted_partitions(), None)));
                 }
                 Err(error) => self.stop_with_error(now, error),
             }
         }
 
-        while let Some(Poll::Ready(leaders)) = self.lookup.as_mut().map(|lookup| lookup.poll_unpin(context)) {
+        while let Some(Poll::Ready(mut leaders)) =
+            self.lookup.as_mut().map(|lookup| lookup.poll_unpin(context))
+        {
             self.lookup = None;
             self.names.extend(leaders.names);
+            self.scheduler.follow_leaders(now, &leaders.partitions);
+            leaders.partitions.values_mut().for_each(|led| led.retain(|id| self.assigned.contains_key(id)));
             self.scheduler.set_partitions(now, leaders.partitions);
             if let Some(error) = leaders.error {
                 self.on_error(now, None, error);
@@ -224,8 +231,24 @@ impl Driver {
         }
     }
 
+    /// Returns the partitions to fetch, and those whose acknowledgements wait for a leader.
+    fn wanted_partitions(&self) -> Partitions {
+        let mut wanted =
+            if self.lost_before_shutdown.is_none() { self.assigned.clone() } else { Partitions::new() };
+        wanted.extend(
+            self.scheduler.failing_partitions().map(|id| (id, self.names[&id.topic].as_ref().into())),
+        );
+        wanted
+    }
+
     fn on_link_event(&mut self, now: Instant, broker: BrokerId, event: LinkEvent) {
         match event {
+            // Without pauses, a short outage would use up all attempts of every job.
+            LinkEvent::Opened(settings) if !settings.can_postpone => {
+                let why =
+                    format!("broker {broker} runs an older release, and the member waits for its upgrade");
+                self.on_link_failed(now, broker, Error::broker(ErrorCode::Unavailable, why));
+            }
             LinkEvent::Opened(settings) => self.scheduler.on_opened(now, broker, settings),
             LinkEvent::Fetched(response, batches) => {
                 if let Err(why) = self.on_fetched(now, broker, response, batches) {
@@ -270,6 +293,7 @@ impl Driver {
             self.count_read_error(error.clone());
             self.skipped.get_or_insert_with(|| error.clone());
         }
+        self.scheduler.on_lag(broker, response.lag);
         if response.awaits_acknowledgement {
             self.report_withheld_records(now);
         }
@@ -279,7 +303,7 @@ impl Driver {
         });
         for (id, error) in errors {
             if error.code() == Some(ErrorCode::NotLeader) {
-                self.report_losses(now, &error, |scheduler| scheduler.on_partition_moved(broker, id));
+                self.scheduler.on_partition_failed(now, broker, id);
             }
             self.on_error(now, Some(broker), error);
         }
@@ -287,18 +311,31 @@ impl Driver {
     }
 
     fn on_acknowledged(&mut self, now: Instant, broker: BrokerId, response: &ShareAcknowledgeResponse) {
-        let failed = response.failed.iter().map(|failed| failed.index as usize).collect_set();
+        let failed =
+            response.failed.iter().map(|failed| (failed.index as usize, failed.can_repeat)).collect_map();
+        self.scheduler.on_lag(broker, response.lag);
         match response.errors.first() {
             Some(error) => self.report_losses(now, &broker_error(error, ""), |scheduler| {
                 scheduler.on_acknowledged(now, broker, &failed)
             }),
             None => self.scheduler.on_acknowledged(now, broker, &failed),
         }
+
+        let repeated = response.failed.iter().filter(|failed| failed.can_repeat);
+        let errors = repeated.filter_map(|failed| response.errors.get(failed.error as usize));
+        if let Some(error) = errors.map(|error| broker_error(error, "")).find(may_end_by_itself) {
+            self.on_error(now, Some(broker), error);
+        }
     }
 
     fn on_link_failed(&mut self, now: Instant, broker: BrokerId, error: Error) {
         self.links.remove(&broker);
-        self.report_losses(now, &error, |scheduler| scheduler.on_session_failed(now, broker));
+        self.report_losses(now, &error, |scheduler| {
+            scheduler.on_session_failed(now, broker);
+            if !may_end_by_itself(&error) {
+                scheduler.abandon_broker(broker);
+            }
+        });
         self.on_error(now, Some(broker), error);
     }
 
@@ -306,7 +343,10 @@ impl Driver {
     fn report_losses(&mut self, now: Instant, cause: &dyn Display, change: impl FnOnce(&mut Scheduler)) {
         let before = self.scheduler.counts().lost;
         change(&mut self.scheduler);
+        self.warn_of_losses(now, before, cause);
+    }
 
+    fn warn_of_losses(&mut self, now: Instant, before: u64, cause: &dyn Display) {
         let records = self.scheduler.counts().lost - before;
         if records > 0
             && let Some(suppressed) = self.loss_warnings.allow(now)
@@ -325,8 +365,8 @@ impl Driver {
         if lasted >= WARNING_INTERVAL && self.withheld_warnings.allow(now).is_some() {
             tracing::warn!(
                 group = self.member.group,
-                "workers are idle because of a record whose earlier workers have crashed or lost it: its last delivery runs alone, on \
-                 the first member that has finished all its other records"
+                "workers are idle because of records whose earlier workers have crashed or lost them: a member runs such records one \
+                 at a time, and a record's last delivery waits for a member that has finished all its other records"
             );
         }
     }
@@ -346,8 +386,8 @@ impl Driver {
             self.count_read_error(error.into());
         }
 
-        if self.lookup.is_none() && self.lost_before_shutdown.is_none() {
-            let find = find_leaders(self.client.clone(), self.assigned.clone(), suspect);
+        if self.lookup.is_none() {
+            let find = find_leaders(self.client.clone(), self.wanted_partitions(), suspect);
             self.lookup = Some(Box::pin(tokio::time::sleep(LOOKUP_RETRY_INTERVAL).then(|()| find)));
         }
     }
@@ -463,6 +503,7 @@ impl Driver {
             (stats.running, stats.partitions, stats.lost_records) =
                 (counts.jobs, counts.partitions, counts.lost);
             stats.incomplete_drains = counts.cancelled_jobs;
+            stats.lag = counts.lag;
         });
     }
 }

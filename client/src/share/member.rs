@@ -3,6 +3,7 @@
 //! It uses the membership machine of consumer groups. Members of a share group can have the same partition, so the task confirms every
 //! change at once. Locks do not depend on the membership, so a fenced member finishes its records.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -32,7 +33,16 @@ pub(super) struct Member {
     task: JoinHandle<Result<(), Error>>,
 }
 
+/// The parts of the member's first join.
+pub(super) struct FirstJoin {
+    /// The settings that the group must have. Later joins omit them, so that an operator can change them while the member runs.
+    pub stated: BTreeMap<String, String>,
+    /// It is dropped if the member fails first.
+    pub joined: oneshot::Sender<()>,
+}
+
 struct MemberTask {
+    first_join: Option<FirstJoin>,
     coordinator: Arc<Coordinator>,
     membership: Membership,
     assigned: Partitions,
@@ -49,12 +59,14 @@ impl Member {
         client: &Client,
         group: String,
         membership: Membership,
+        first_join: FirstJoin,
         handle: PoolHandle,
     ) -> Member {
         let id = membership.member().to_owned();
         let (sender, assignments) = mpsc::unbounded_channel();
         let (leave, left) = oneshot::channel();
         let task = MemberTask {
+            first_join: Some(first_join),
             coordinator: Arc::new(Coordinator::new(client.clone(), group.clone())),
             membership,
             assigned: Partitions::new(),
@@ -104,7 +116,12 @@ impl MemberTask {
     fn on_response(&mut self, response: Result<GroupHeartbeatResponse, Error>) {
         let now = Instant::now();
         match &response {
-            Ok(_) => self.failing_since = None,
+            Ok(_) => {
+                self.failing_since = None;
+                if let Some(first) = self.first_join.take() {
+                    let _ = first.joined.send(());
+                }
+            }
             Err(error) => {
                 let is_lasting = now >= *self.failing_since.get_or_insert(now) + WARNING_INTERVAL;
                 if is_lasting && self.warnings.allow(now).is_some() {
@@ -132,7 +149,9 @@ impl MemberTask {
     /// Returns the confirmation of a change of the assignment.
     fn execute(&mut self, action: Action) -> Option<Input> {
         match action {
-            Action::Heartbeat(request) => {
+            Action::Heartbeat(mut request) => {
+                request.share_settings =
+                    self.first_join.as_ref().map(|first| first.stated.clone()).unwrap_or_default();
                 self.heartbeat = Some(tokio::spawn(send_heartbeat(Arc::clone(&self.coordinator), *request)));
             }
             Action::Take(incarnation, partitions) => {
@@ -145,7 +164,10 @@ impl MemberTask {
                 return Some(Input::Released(incarnation, ids));
             }
             Action::Lose(_) => self.assigned.clear(),
-            Action::Fail(error) => _ = self.assignments.send(Err(error)),
+            Action::Fail(error) => {
+                let _ = self.assignments.send(Err(error));
+                self.first_join = None;
+            }
         }
         None
     }

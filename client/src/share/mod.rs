@@ -16,4 +16,4 @@ mod link;
 mod member;
 mod scheduler;
 
-pub use builder::ShareGroupBuilder;
+pub use builder::{ShareGroupBuilder, ShareStart};

@@ -21,6 +21,7 @@ mod mirroring;
 mod own_loops;
 mod permissions;
 mod producing;
+mod queues;
 mod rack;
 mod read_settings;
 mod replaced_profiles;

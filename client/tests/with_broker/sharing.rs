@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use quire_client::quota::{QuotaChange, QuotaEntity, QuotaKind};
 use quire_client::{
-    Attempt, Backoff, Client, DeadLetter, HandlerError, NewTopic, PoolStats, Record, ShareGroupBuilder,
-    WorkerPool,
+    Attempt, Backoff, Client, DeadLetter, GroupProgress, HandlerError, NewTopic, PoolStats, Record,
+    ShareGroupBuilder, WorkerPool,
 };
 use quire_test_support::wait_within;
 use quire_testing::TestBroker;
@@ -60,7 +60,11 @@ async fn receive(attempts: &mut mpsc::UnboundedReceiver<(u64, u32)>, count: usiz
     received
 }
 
-async fn until_stats(pool: &WorkerPool, what: &str, is_reached: impl Fn(&PoolStats) -> bool) -> PoolStats {
+pub async fn until_stats(
+    pool: &WorkerPool,
+    what: &str,
+    is_reached: impl Fn(&PoolStats) -> bool,
+) -> PoolStats {
     wait_within(TIMEOUT, what, async || Some(pool.stats()).filter(&is_reached)).await
 }
 
@@ -139,7 +143,7 @@ async fn lock_is_renewed_while_a_handler_blocks_the_runtime() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn back_off_keeps_the_lock_and_occupies_no_worker() {
+async fn back_off_outlasts_the_lock_and_occupies_no_worker() {
     let broker = start_with_jobs(2, &[SHORT_LOCK]).await;
     let (sender, mut attempts) = mpsc::unbounded_channel();
     let handler = async move |job: Attempt| {
@@ -265,4 +269,11 @@ async fn every_job_is_finished_although_a_broker_is_killed() {
     trio.kill(&[0]);
     wait_within(2 * TIMEOUT, "all jobs have run", async || finished.lock().expect("no panic").len() == JOBS)
         .await;
+    wait_within(2 * TIMEOUT, "the group has stored that all jobs are finished", async || {
+        let report = client.admin().group_report("g").await.ok()?;
+        let progress = client.admin().group_progress(&report.description).await.ok()?;
+        let is_finished = |partition: &GroupProgress| partition.log.as_ref().is_ok_and(|log| log.lag == 0);
+        (progress.len() == 3 && progress.iter().all(is_finished)).then_some(())
+    })
+    .await;
 }

@@ -51,6 +51,11 @@ pub const SETTINGS: &[Setting] = &[
     noted("compression.lz4.level", "9", Values::Int(1, 17)),
     noted("compression.type", "producer", Values::OneOf(&["producer", "uncompressed", "gzip", "snappy", "lz4", "zstd"])),
     noted("compression.zstd.level", "3", Values::Int(-131_072, 22)),
+    noted(dead_letter::ORIGINS_SETTING, "", Values::Text)
+        .effect(Effect::Always)
+        .doc("The topics whose records this topic's dead letters have. Only a user who may read all of them can read this topic. \
+              The brokers maintain the list in the dead-letter topics that they create.")
+        .kafka(InKafka::Absent),
     parsed(
         "delete.retention.ms",
         |c, v| parse_in_range(v, 0, LONG_MAX).map(|n| c.delete_retention = Duration::from_millis(n)),

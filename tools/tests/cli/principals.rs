@@ -141,6 +141,7 @@ fn a_change_that_cuts_off_a_running_client_says_so_first() {
 #[test]
 fn the_status_warns_while_dead_letters_get_no_copies() {
     let Dev { home, broker: _broker, .. } = Dev::with_topic("jobs");
+    run(&home, "topic create dlq.jobs --config errors.deadletterqueue.group.enable=true");
     let tuner = create_user(&home, "tuner", "--may produce:dlq.");
     run(&home, "acl add tuner consume --topic jobs");
     run(&home, "acl add tuner alter-configs --group workers");
@@ -161,6 +162,7 @@ fn the_status_warns_while_dead_letters_get_no_copies() {
 #[test]
 fn a_principal_is_described_with_all_that_ends_with_it() {
     let Dev { home, broker: _broker, .. } = Dev::with_topic("flights");
+    run(&home, "topic create dlq.jobs --config errors.deadletterqueue.group.enable=true");
     let carl = create_user(&home, "carl", "--may administer --password");
     let token = home.json(&words(&format!("cluster token --json {carl}"))).remove(0);
     let letters = "--set errors.deadletterqueue.topic.name=dlq.jobs --set errors.deadletterqueue.copy.record.enable=true";
@@ -377,4 +379,26 @@ fn copied_permissions_come_with_their_revocations() {
     );
     standby.home.output(&words("acl check cy consume --topic own"), 1);
     standby.home.output(&words("acl check ann consume --topic own"), 1);
+}
+
+#[test]
+fn dead_letters_show_no_record_to_a_user_who_may_not_read_their_origins() {
+    let Dev { home, broker: _broker, .. } = Dev::with_topic("flights");
+    let operator =
+        create_user(&home, "operator", "--may consume:flights --may manage:flights --may consume:mails");
+    run(&home, "topic alter flights --config dead.letter.origins=mails");
+    let consumer = start_consumer(&home, &operator);
+
+    // The brokers add an origin in this way before its first letter.
+    run(&home, "topic alter flights --config dead.letter.origins=mails,salaries");
+    assert_eq!(consumer.end().status.code(), Some(4));
+    let refusal = home.expect_failure(&words(&format!("consume flights --no-follow {operator}")), 4);
+    assert!(refusal.contains("records of \"salaries\""), "{refusal}");
+    home.expect_failure(
+        &words(&format!("topic alter flights --config dead.letter.origins=mails {operator}")),
+        4,
+    );
+
+    run(&home, "acl add operator consume --topic salaries");
+    assert_eq!(home.stdout(&words(&format!("consume flights --no-follow {operator}"))).trim(), "one");
 }

@@ -3,10 +3,10 @@
 use core::net::IpAddr;
 use std::sync::Arc;
 
-use quire_protocol::{group_name, limits};
+use quire_protocol::{CollectBTree, group_name, limits};
 
 use super::image::acls::Acl;
-use super::image::group_configs::{COPY_HOST, COPY_USER, MIRRORED, OWNER, is_note};
+use super::image::group_configs::{AUTOMATIC, COPY_HOST, COPY_USER, MIRRORED, OWNER, is_note};
 use super::refusal::Result;
 use super::{Image, Record, Refusal};
 use crate::group_config::{self, GroupConfig, Overrides, keys};
@@ -24,16 +24,27 @@ pub struct ChangeGroupConfig {
     pub principal: String,
     /// That user's address.
     pub host: Option<IpAddr>,
+    /// Whether a broker makes the change for a group that is created or deleted. It then leaves the settings that users have made.
+    pub is_automatic: bool,
 }
 
 /// Applies all changes, or none.
 pub(super) fn change(image: &Image, request: ChangeGroupConfig) -> Result<Vec<Record>> {
-    let ChangeGroupConfig { group, set, unset, principal, host } = request;
+    let ChangeGroupConfig { group, mut set, mut unset, principal, host, is_automatic } = request;
+    let before = image.group_overrides(&group);
+    let mut automatic = image.automatic_settings(&group).map(str::to_owned).collect_set();
+    if is_automatic {
+        set.retain(|name, _| automatic.contains(name) || !before.contains_key(name));
+        unset.retain(|name| automatic.contains(name));
+        automatic.extend(set.keys().cloned());
+    }
+    automatic.retain(|name| !unset.contains(name) && (is_automatic || !set.contains_key(name)));
+
     let sets_letters = set.contains_key(keys::DEAD_LETTER_TOPIC) || set.contains_key(keys::COPY_RECORD);
     let invalid = |why| Refusal::InvalidGroupConfig { why };
     group_name::check_len(&group).map_err(|why| invalid(why.to_string()))?;
-    let before = image.group_overrides(&group);
     let mut overrides = before.clone();
+    set_note(&mut overrides, AUTOMATIC, (!automatic.is_empty()).then(|| Vec::from_iter(automatic).join(",")));
     overrides.retain(|name, _| is_note(name) || !unset.contains(name));
     for (name, value) in set {
         let value =
@@ -81,8 +92,10 @@ pub(super) fn copy(
     if principal.is_empty() || image.copy_user(&group) == Some(&principal) {
         set.retain(|name, value| before.get(name) != Some(value));
     }
-    let mut records =
-        change(image, ChangeGroupConfig { group: group.clone(), set, unset, principal, host: None })?;
+    let mut records = change(
+        image,
+        ChangeGroupConfig { group: group.clone(), set, unset, principal, ..ChangeGroupConfig::default() },
+    )?;
 
     let after = image.with_records(&records);
     if is_exact && !after.has_only_copied_settings(&group) {

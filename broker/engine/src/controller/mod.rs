@@ -198,6 +198,12 @@ impl Controller {
             Request::RemoveAcl(acl) => empty_response(access::remove_acl(image, acl)?),
             Request::ChangeAcls(change) => empty_response(access::change_acls(image, change)?),
             Request::ChangeGroupConfig(change) => empty_response(group_configs::change(image, change)?),
+            Request::PrepareDeadLetters { group, origin } => empty_response(
+                make_room_for(image, |image| {
+                    Ok(((), topics::dead_letters::prepare(image, now, random, &group, &origin)?))
+                })?
+                .1,
+            ),
             Request::ChangeQuotas(changes) => empty_response(quotas::change(image, changes)?),
             Request::IssueToken { hash, expires_at, issuer } => {
                 empty_response(access::tokens::issue(image, now, hash, expires_at, issuer)?)

@@ -236,6 +236,13 @@ pub enum Request {
     ChangeQuotas(Vec<QuotaChange>),
     /// Change the settings of a group.
     ChangeGroupConfig(ChangeGroupConfig),
+    /// Creates a share group's dead-letter topic if it is missing, and lets only the readers of an origin read it.
+    PrepareDeadLetters {
+        /// The group.
+        group: String,
+        /// The topic of the rejected records.
+        origin: String,
+    },
     /// Store a token with which one broker can join.
     IssueToken {
         /// The hash of the token's secret.

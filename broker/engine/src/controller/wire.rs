@@ -168,9 +168,26 @@ impl Request {
                 remove: change.remove.iter().map(Into::into).collect(),
                 remove_roles: change.remove_roles.iter().map(Acl::to_stored).collect(),
             }),
-            Request::ChangeGroupConfig(ChangeGroupConfig { group, set, unset, principal, host }) => {
+            Request::PrepareDeadLetters { group, origin } => {
+                Body::PrepareDeadLetters(sent::PrepareDeadLetters { group, origin })
+            }
+            Request::ChangeGroupConfig(ChangeGroupConfig {
+                group,
+                set,
+                unset,
+                principal,
+                host,
+                is_automatic,
+            }) => {
                 let host = host.map(|host| host.to_string()).unwrap_or_default();
-                Body::ChangeGroupConfig(sent::ChangeGroupConfig { group, set, unset, principal, host })
+                Body::ChangeGroupConfig(sent::ChangeGroupConfig {
+                    group,
+                    set,
+                    unset,
+                    principal,
+                    host,
+                    is_automatic,
+                })
             }
             Request::ChangeQuotas(changes) => {
                 Body::ChangeQuotas(sent::ChangeQuotas { changes: changes.iter().map(Into::into).collect() })
@@ -330,9 +347,26 @@ impl Request {
                     .map(Acl::from_stored)
                     .try_collect_set()?,
             }),
-            Body::ChangeGroupConfig(sent::ChangeGroupConfig { group, set, unset, principal, host }) => {
+            Body::PrepareDeadLetters(sent::PrepareDeadLetters { group, origin }) => {
+                Request::PrepareDeadLetters { group, origin }
+            }
+            Body::ChangeGroupConfig(sent::ChangeGroupConfig {
+                group,
+                set,
+                unset,
+                principal,
+                host,
+                is_automatic,
+            }) => {
                 let host = host.parse().ok();
-                Request::ChangeGroupConfig(ChangeGroupConfig { group, set, unset, principal, host })
+                Request::ChangeGroupConfig(ChangeGroupConfig {
+                    group,
+                    set,
+                    unset,
+                    principal,
+                    host,
+                    is_automatic,
+                })
             }
             Body::ChangeQuotas(sent) => {
                 Request::ChangeQuotas(sent.changes.into_iter().map(Into::into).collect())

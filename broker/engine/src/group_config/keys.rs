@@ -21,11 +21,14 @@ pub(super) const CONSUMER_HEARTBEAT: &str = "consumer.heartbeat.interval.ms";
 pub(super) const CONSUMER_SESSION: &str = "consumer.session.timeout.ms";
 /// The setting by which dead letters have their records' keys and values.
 pub const COPY_RECORD: &str = "errors.deadletterqueue.copy.record.enable";
-pub(super) const DELIVERY_LIMIT: &str = "share.delivery.count.limit";
-pub(super) const ISOLATION: &str = "share.isolation.level";
+/// The setting that limits the deliveries of a record.
+pub const DELIVERY_LIMIT: &str = "share.delivery.count.limit";
+/// The setting by which a share group skips aborted records.
+pub const ISOLATION: &str = "share.isolation.level";
 pub(super) const LOCK_DURATION: &str = "share.record.lock.duration.ms";
 pub(super) const LOCKS_MAX: &str = "share.partition.max.record.locks";
-pub(super) const OFFSET_RESET: &str = "share.auto.offset.reset";
+/// The setting that says where a share group starts.
+pub const OFFSET_RESET: &str = "share.auto.offset.reset";
 pub(super) const RENEW: &str = "share.renew.acknowledge.enable";
 pub(super) const SHARE_HEARTBEAT: &str = "share.heartbeat.interval.ms";
 pub(super) const SHARE_SESSION: &str = "share.session.timeout.ms";
@@ -62,15 +65,15 @@ pub const KEYS: &[Key] = &[
     inert("consumer.assignor.offload.enable", "true", Values::Flag),
     key(CONSUMER_HEARTBEAT, "3000", HEARTBEATS, "The heartbeat interval with group.protocol=consumer."),
     key(CONSUMER_SESSION, "45000", SESSIONS, "The session timeout with group.protocol=consumer."),
-    key(COPY_RECORD, "false", Values::Flag, "Whether a dead letter has the record's key and value."),
+    key(COPY_RECORD, "false", Values::Flag, "Whether a dead letter has the record's key, value and headers."),
     key(DEAD_LETTER_TOPIC, "", Values::Text, "The topic for a share group's dead letters."),
     inert("share.assignment.interval.ms", "1000", NOT_NEGATIVE),
     inert("share.assignor.offload.enable", "true", Values::Flag),
     key(OFFSET_RESET, "latest", Values::Text, "Where a share group starts to read a topic."),
-    key(DELIVERY_LIMIT, "5", DELIVERY_LIMITS, "Most deliveries of one record."),
+    key(DELIVERY_LIMIT, "5", DELIVERY_LIMITS, "Most attempts at one record."),
     key(SHARE_HEARTBEAT, "3000", HEARTBEATS, "The heartbeat interval of a share group's members."),
     key(ISOLATION, "read_uncommitted", ISOLATION_LEVELS, "Which records of transactions are delivered."),
-    key(LOCKS_MAX, "2000", LOCK_COUNTS, "Most records in flight in one partition."),
+    key(LOCKS_MAX, "2000", LOCK_COUNTS, "Most delivered records of one partition that are not finished."),
     key(LOCK_DURATION, "30000", LOCK_DURATIONS, "How long a member holds an acquired record."),
     key(RENEW, "true", Values::Flag, "Whether members may renew their locks."),
     key(SHARE_SESSION, "45000", SESSIONS, "The session timeout of a share group's members."),

@@ -1,14 +1,18 @@
 //! The ends of a lock: an acknowledgement, its expiry, and the end of its holder's session.
 
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
 use quire_protocol::Offset;
 
-use super::runs::Phase;
+use super::runs::{Deliveries, Phase};
 use super::{RejectCause, Revision, SharePartition};
 use crate::Time;
 use crate::mutant::{self, Mutant};
 
 /// A member's decision about consecutive offsets.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Acknowledgement {
     /// The first offset.
     pub first: Offset,
@@ -16,6 +20,17 @@ pub struct Acknowledgement {
     pub end: Offset,
     /// The decision.
     pub kind: AcknowledgeKind,
+    /// How long released records are not delivered.
+    pub pause: Duration,
+    /// The text for the records' dead letters, if they get any.
+    pub error: Option<Arc<str>>,
+}
+
+impl Acknowledgement {
+    /// Returns a decision without a pause and without an error, as Kafka's clients send it.
+    pub fn new(offsets: Range<Offset>, kind: AcknowledgeKind) -> Acknowledgement {
+        Acknowledgement { first: offsets.start, end: offsets.end, kind, pause: Duration::ZERO, error: None }
+    }
 }
 
 /// Kafka's acknowledge types, and two of the native protocol.
@@ -33,7 +48,7 @@ pub enum AcknowledgeKind {
     Renew,
     /// The record should be delivered again, and this delivery does not count, because the member has not tried it to the end.
     Return,
-    /// The member has made the record's remaining attempts under its lock, and they have failed.
+    /// The record's last attempt has failed.
     GiveUp,
 }
 
@@ -71,7 +86,7 @@ impl<M: Clone + PartialEq> SharePartition<M> {
         let mut changes = Vec::with_capacity(acknowledgements.len());
         let mut previous_end = Offset::ZERO;
         let mut given_up = 0;
-        for &Acknowledgement { first, end, kind } in acknowledgements {
+        for &Acknowledgement { first, end, kind, pause, ref error } in acknowledgements {
             if first < previous_end || end <= first {
                 return Err(AcknowledgeError::Unordered);
             }
@@ -80,36 +95,44 @@ impl<M: Clone + PartialEq> SharePartition<M> {
             }
             previous_end = end;
             for (part, phase) in self.runs.within(first.max(self.log_start)..end) {
-                let (deliveries, since) = match phase {
-                    Phase::Acquired { deliveries, member: holder, since, .. }
-                        if holder == member || mutant::is_on(Mutant::OnlyHolderAcknowledges) =>
+                let (earlier, holder, since) = match phase {
+                    Phase::Acquired { earlier, member: holder, since, .. }
+                        if holder.id == *member || mutant::is_on(Mutant::OnlyHolderAcknowledges) =>
                     {
-                        (*deliveries, *since)
+                        (*earlier, holder, *since)
                     }
                     Phase::Finished if kind == AcknowledgeKind::Gap => continue,
                     _ => return Err(AcknowledgeError::NotHeld(part.start)),
                 };
+
+                let deliveries = Deliveries { total: earlier.next_number(), ..earlier };
+                let is_last = deliveries.failed() >= self.config.delivery_limit;
                 let next = match kind {
                     AcknowledgeKind::Gap | AcknowledgeKind::Accept => Phase::Finished,
-                    AcknowledgeKind::Release => self.released(deliveries),
-                    AcknowledgeKind::Return => Phase::Available { deliveries: deliveries - 1 },
-                    AcknowledgeKind::GiveUp => self.released(deliveries.max(self.config.delivery_limit)),
-                    AcknowledgeKind::Reject => self.rejected(deliveries, RejectCause::Member),
+                    AcknowledgeKind::Release if !is_last && pause.is_zero() => Phase::Available(deliveries),
+                    AcknowledgeKind::Release if !is_last => {
+                        Phase::Postponed { deliveries, until: now + pause }
+                    }
+                    AcknowledgeKind::Release | AcknowledgeKind::GiveUp => {
+                        given_up += part.end.since(part.start);
+                        // A member of the previous release makes the last attempt without another delivery.
+                        let total = deliveries.total.max(self.config.delivery_limit);
+                        self.rejected(total, RejectCause::DeliveryLimit, error.clone())
+                    }
+                    AcknowledgeKind::Return => Phase::Available(earlier),
+                    AcknowledgeKind::Reject => {
+                        self.rejected(deliveries.total, RejectCause::Member, error.clone())
+                    }
                     AcknowledgeKind::Renew if !self.config.can_renew => {
                         return Err(AcknowledgeError::RenewalDisabled);
                     }
                     AcknowledgeKind::Renew => Phase::Acquired {
-                        deliveries,
-                        member: member.clone(),
+                        earlier,
+                        member: holder.clone(),
                         since,
                         until: now + self.config.lock_duration,
                     },
                 };
-                if kind == AcknowledgeKind::GiveUp
-                    || (kind == AcknowledgeKind::Release && self.is_at_delivery_limit(deliveries))
-                {
-                    given_up += part.end.since(part.start);
-                }
                 changes.push((part, next));
             }
         }
@@ -119,57 +142,63 @@ impl<M: Clone + PartialEq> SharePartition<M> {
         Ok(self.revision)
     }
 
-    /// Releases the records of a member whose session has ended, and returns their number. Their delivery counts,
-    /// because one of them may have crashed the member.
+    /// Releases the records of a member whose session has ended, and returns their number.
     pub fn release_member(&mut self, member: &M) -> u64 {
         self.release_locks(|holder, _| holder == member)
     }
 
-    /// Releases the records whose locks have expired, and returns their number.
+    /// Ends the pauses that are over, and releases the records whose locks have expired. Returns the number of those records.
     pub fn expire(&mut self, now: Time) -> u64 {
+        let due = self.runs.all().iter().filter_map(|run| match run.phase {
+            Phase::Postponed { deliveries, until } if until <= now => {
+                Some((run.first..run.end, Phase::Available(deliveries)))
+            }
+            _ => None,
+        });
+        // This needs no write, because the stored pause has ended too.
+        self.runs.set(due.collect());
         self.release_locks(|_, until| until <= now)
     }
 
-    /// When the next lock expires, if there is one.
+    /// When the next lock expires or the next pause ends, if there is one.
     pub fn deadline(&self) -> Option<Time> {
         let deadlines = self.runs.all().iter().filter_map(|run| match run.phase {
-            Phase::Acquired { until, .. } => Some(until),
+            Phase::Acquired { until, .. } | Phase::Postponed { until, .. } => Some(until),
             _ => None,
         });
         deadlines.min()
     }
 
+    /// A lock that a Kafka client loses counts as a failed attempt, as in Kafka. A native member's lost locks are counted apart from
+    /// the failures, and have the same limit. So a record that crashes the member uses up no attempt of its neighbours.
     fn release_locks(&mut self, selects: impl Fn(&M, Time) -> bool) -> u64 {
         let (mut changes, mut count) = (Vec::new(), 0);
         for run in self.runs.all() {
-            if let Phase::Acquired { deliveries, member, until, .. } = &run.phase
-                && selects(member, *until)
-            {
-                changes.push((run.first..run.end, self.released(*deliveries)));
-                count += run.end.since(run.first);
-                if self.is_at_delivery_limit(*deliveries) {
-                    self.given_up += run.end.since(run.first);
-                }
+            let Phase::Acquired { earlier, member, until, .. } = &run.phase else { continue };
+            if !selects(&member.id, *until) {
+                continue;
             }
+
+            let total = earlier.next_number();
+            let deliveries = Deliveries { total, lost: earlier.lost.saturating_add(member.is_native.into()) };
+            let charged = if member.is_native { deliveries.lost } else { deliveries.failed() };
+            let next = if charged < self.config.delivery_limit {
+                Phase::Available(deliveries)
+            } else {
+                self.given_up += run.end.since(run.first);
+                let error = format!("the worker crashed or lost its lock in {charged} deliveries");
+                self.rejected(total, RejectCause::DeliveryLimit, member.is_native.then(|| error.into()))
+            };
+            changes.push((run.first..run.end, next));
+            count += run.end.since(run.first);
         }
         self.apply(changes);
         count
     }
 
-    fn is_at_delivery_limit(&self, deliveries: u16) -> bool {
-        deliveries >= self.config.delivery_limit
-    }
-
-    fn released(&self, deliveries: u16) -> Phase<M> {
-        if !self.is_at_delivery_limit(deliveries) {
-            return Phase::Available { deliveries };
-        }
-        self.rejected(deliveries, RejectCause::DeliveryLimit)
-    }
-
-    fn rejected(&self, deliveries: u16, cause: RejectCause) -> Phase<M> {
+    fn rejected(&self, deliveries: u16, cause: RejectCause, error: Option<Arc<str>>) -> Phase<M> {
         match self.config.dead_letter_topic {
-            Some(_) => Phase::Rejected { deliveries, cause, stored_by: self.revision.next() },
+            Some(_) => Phase::Rejected { deliveries, cause, error, stored_by: self.revision.next() },
             None => Phase::Finished,
         }
     }

@@ -1,13 +1,46 @@
 //! Chooses the records that a fetch acquires.
+//!
+//! A crash fails every record that its member holds, so records that may have caused one are delivered with fewer others:
+//!
+//! - Kafka's clients get Kafka's rule. The portions halve with each failure, and the last delivery is of one record.
+//! - A native member reports its handler's failures, so only lost locks make a record *suspect*. The member holds one suspect of a
+//!   partition at a time, beside its other records. A record that would be given up if it were lost again is delivered alone.
 
 use std::ops::Range;
 
 use quire_protocol::Offset;
 
-use super::runs::{Phase, UNBOUNDED};
-use super::{SPAN_MAX, SharePartition};
+use super::runs::{Deliveries, Phase, UNBOUNDED};
+use super::{SharePartition, UNFINISHED_MAX};
 use crate::Time;
 use crate::mutant::{self, Mutant};
+
+/// A record is suspect after this many lost locks. One is not enough, because every worker that is killed causes one.
+const SUSPECT_LOSSES: u16 = 2;
+/// A read ends before this many offsets that are not available, because unfinished records can lie far apart.
+const READ_GAP_MAX: u64 = 1000;
+
+/// A member that acquires records.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ShareMember<M> {
+    /// Identifies the member's session.
+    pub id: M,
+    /// Whether the member uses Quire's protocol.
+    pub is_native: bool,
+}
+
+/// How a record is delivered to a member.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Portion {
+    /// With any other records.
+    Ordinary,
+    /// With other records, none of which is a suspect of this partition.
+    Suspect,
+    /// With fewer records of its batch, in a response of their own.
+    Halved,
+    /// As the member's only record, because a crash would make the group give the record up.
+    Alone,
+}
 
 /// A batch that the leader has read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -49,52 +82,58 @@ pub struct Acquired {
     pub end: Offset,
     /// How often each record was delivered, including this time.
     pub deliveries: u16,
+    /// How many earlier deliveries were lost, and do not count as attempts.
+    pub lost: u16,
 }
 
+/// Offsets to lock, with their earlier deliveries.
+type Chosen = (Range<Offset>, Deliveries);
+
 impl<M: Clone + PartialEq> SharePartition<M> {
-    /// The offsets to read for a fetch of `records`, or `None` at the lock limit. The range can exceed the log, and can
+    /// The first offset that some member could acquire, or `None` at the lock limit. It can lie beyond the log.
+    pub fn first_available(&self) -> Option<Offset> {
+        let run = self.runs.all().iter().find(|run| matches!(run.phase, Phase::Available(_)))?;
+        (run.end != UNBOUNDED || self.locks_left() > 0).then_some(run.first)
+    }
+
+    /// The offsets to read for a member's fetch of `records`, or `None` at the lock limit. The range can exceed the log, and can
     /// enclose records that are not available.
-    pub fn next_read(&self, records: u64) -> Option<Range<Offset>> {
+    pub fn next_read(&self, member: &ShareMember<M>, records: u64) -> Option<Range<Offset>> {
         let mut read: Option<Range<Offset>> = None;
         let mut remaining = records;
-        for run in self.runs.all() {
-            let Phase::Available { deliveries } = run.phase else { continue };
-            if self.is_throttled(deliveries) {
-                return read.or(Some(run.first..after(run.first, 1)));
-            }
-            let end = if run.end == UNBOUNDED { self.window_end(self.start()) } else { run.end };
-            let count = end.since(run.first).min(remaining);
-            if count == 0 {
+        for (offsets, portion) in self.available_to(member) {
+            let count = match portion {
+                Portion::Halved | Portion::Alone => {
+                    return read.or(Some(offsets.start..after(offsets.start, 1)));
+                }
+                Portion::Suspect => 1,
+                Portion::Ordinary if offsets.end == UNBOUNDED => self.locks_left(),
+                Portion::Ordinary => offsets.end.since(offsets.start),
+            };
+            let count = count.min(remaining);
+            if count == 0 || read.as_ref().is_some_and(|read| offsets.start.since(read.end) > READ_GAP_MAX) {
                 break;
             }
-            read = Some(read.map_or(run.first, |read| read.start)..after(run.first, count));
+            read = Some(read.map_or(offsets.start, |read| read.start)..after(offsets.start, count));
             remaining -= count;
         }
         read
     }
 
-    /// Whether the first available record has failed so often that its acquisition must be the only one in its response.
-    pub fn is_next_throttled(&self) -> bool {
-        self.is_throttled(self.next_deliveries())
-    }
-
-    /// Whether the first available record is given up if it fails again, and is therefore delivered alone.
-    pub fn is_next_last_delivery(&self) -> bool {
-        self.is_last_delivery(self.next_deliveries())
+    /// How the first record that is available to `member` would be delivered.
+    pub fn next_portion(&self, member: &ShareMember<M>) -> Portion {
+        self.available_to(member).next().expect("the last run is available").1
     }
 
     /// Whether `member` holds a record.
-    pub fn has_locks_of(&self, member: &M) -> bool {
-        self.runs
-            .all()
-            .iter()
-            .any(|run| matches!(&run.phase, Phase::Acquired { member: holder, .. } if holder == member))
+    pub fn has_locks_of(&self, member: &ShareMember<M>) -> bool {
+        self.held_by(member).next().is_some()
     }
 
     /// Whether `member` gets no record until its locks end. A last delivery is its holder's only record of the partition,
     /// because clients fetch ahead, and a crash fails every record that the member holds.
-    pub fn must_acknowledge_first(&self, member: &M) -> bool {
-        self.would_mix_last_delivery(member, self.next_deliveries())
+    pub fn must_acknowledge_first(&self, member: &ShareMember<M>) -> bool {
+        self.would_mix_last_delivery(member, self.next_portion(member))
     }
 
     /// Locks available records of `batches` for `member`, and returns them in ascending order.
@@ -105,37 +144,58 @@ impl<M: Clone + PartialEq> SharePartition<M> {
     pub fn acquire(
         &mut self,
         now: Time,
-        member: &M,
+        member: &ShareMember<M>,
         from: Offset,
         batches: impl IntoIterator<Item = LogBatch>,
         limit: RecordLimit,
     ) -> Vec<Acquired> {
-        let (mut acquired, skipped) = self.choose(with_gaps(from, batches), limit);
-        if acquired.first().is_some_and(|first| self.would_mix_last_delivery(member, first.deliveries - 1)) {
-            acquired.clear();
+        let (mut chosen, skipped) = self.choose(member, with_gaps(from, batches), limit);
+        if chosen
+            .first()
+            .is_some_and(|(_, earlier)| self.would_mix_last_delivery(member, self.portion(member, *earlier)))
+        {
+            chosen.clear();
         }
+
         let until = now + self.config.lock_duration;
-        let locks = acquired.iter().map(|&Acquired { first, end, deliveries }| {
-            (first..end, Phase::Acquired { deliveries, member: member.clone(), since: now, until })
+        let locks = chosen.iter().map(|(offsets, earlier)| {
+            (
+                offsets.clone(),
+                Phase::Acquired { earlier: *earlier, member: member.clone(), since: now, until },
+            )
         });
         self.apply(locks.collect());
         self.apply(skipped.into_iter().map(|offsets| (offsets, Phase::Finished)).collect());
-        acquired
+
+        let acquired = chosen.into_iter().map(|(offsets, earlier)| Acquired {
+            first: offsets.start,
+            end: offsets.end,
+            deliveries: earlier.next_number(),
+            lost: earlier.lost,
+        });
+        acquired.collect()
     }
 
-    /// The offset at which the lock limit stops first deliveries.
-    pub(super) fn window_end(&self, start: Offset) -> Offset {
-        after(start, u64::from(self.config.locks_max).min(SPAN_MAX))
+    /// How many records may get their first delivery before the lock limit is reached.
+    pub(super) fn locks_left(&self) -> u64 {
+        u64::from(self.config.locks_max).min(UNFINISHED_MAX).saturating_sub(self.runs.unfinished())
     }
 
     /// Returns the offsets to lock, and the offsets that have nothing to deliver.
     fn choose(
         &self,
+        member: &ShareMember<M>,
         batches: impl Iterator<Item = LogBatch>,
         limit: RecordLimit,
-    ) -> (Vec<Acquired>, Vec<Range<Offset>>) {
-        let (mut acquired, mut skipped) = (Vec::<Acquired>::new(), Vec::new());
-        let (mut start, mut remaining) = (self.start(), limit.records);
+    ) -> (Vec<Chosen>, Vec<Range<Offset>>) {
+        let (mut chosen, mut skipped) = (Vec::<Chosen>::new(), Vec::new());
+        let mut remaining = limit.records;
+        let mut has_suspect = self.holds_suspect(member);
+        let (locks_left, bound_left) =
+            (self.locks_left(), UNFINISHED_MAX.saturating_sub(self.runs.unfinished()));
+        // The records that get their first delivery, and the offset after those and the skipped ones.
+        let (mut added, mut in_flight_end) = (0, self.runs.in_flight_end());
+
         'batches: for batch in batches {
             let delivers = batch.kind == BatchKind::Records
                 || (batch.kind == BatchKind::Aborted && mutant::is_on(Mutant::AbortedNotAcquired));
@@ -143,79 +203,105 @@ impl<M: Clone + PartialEq> SharePartition<M> {
             let mut room = if limit.is_exact || remaining == 0 { remaining } else { u64::MAX };
             let mut is_throttling = false;
             for (part, phase) in self.runs.within(batch.first..batch.end) {
-                let Phase::Available { deliveries } = *phase else { continue };
-                if !delivers && part.start <= after(start, SPAN_MAX) {
-                    start = if part.start == start { part.end } else { start };
+                let Phase::Available(earlier) = *phase else { continue };
+                // A read that began too late would leave a gap of any size in the state.
+                if part.start > in_flight_end {
+                    break 'batches;
+                }
+                if !delivers {
+                    in_flight_end = in_flight_end.max(part.end);
                     skipped.push(part);
                     continue;
                 }
-                if self.is_last_delivery(deliveries) || (self.is_throttled(deliveries) && !is_throttling) {
-                    if !acquired.is_empty() {
-                        break 'batches;
+
+                let mut wanted = part.end.since(part.start);
+                match self.portion(member, earlier) {
+                    Portion::Ordinary => {}
+                    Portion::Suspect if has_suspect => continue,
+                    Portion::Suspect => (wanted, has_suspect) = (1, true),
+                    Portion::Halved if is_throttling => {}
+                    Portion::Halved | Portion::Alone if !chosen.is_empty() => break 'batches,
+                    Portion::Halved => {
+                        (room, is_throttling) = (room.min(self.halved_count(earlier, batch)), true)
                     }
-                    room = room.min(self.throttled_count(deliveries, batch));
-                    is_throttling = true;
+                    Portion::Alone => (room, is_throttling) = (room.min(1), true),
                 }
-                let mut end = part.end.min(after(part.start, room)).min(after(start, SPAN_MAX));
-                let window_end = self.window_end(start);
-                if part.start >= self.runs.in_flight_end() && (limit.is_exact || part.start >= window_end) {
-                    end = end.min(window_end);
+
+                let mut count = wanted.min(room);
+                if part.start == in_flight_end {
+                    let completes_batch = !limit.is_exact && added < locks_left;
+                    count = count
+                        .min((if completes_batch { bound_left } else { locks_left }).saturating_sub(added));
+                    added += count;
+                    in_flight_end = after(part.start, count);
                 }
-                let (count, deliveries) = (end.since(part.start), deliveries.saturating_add(1));
-                match acquired.last_mut() {
+                let end = after(part.start, count);
+                match chosen.last_mut() {
                     _ if count == 0 => {}
-                    Some(last) if (last.end, last.deliveries) == (part.start, deliveries) => last.end = end,
-                    _ => acquired.push(Acquired { first: part.start, end, deliveries }),
+                    Some((last, of_last)) if (last.end, *of_last) == (part.start, earlier) => last.end = end,
+                    _ => chosen.push((part.start..end, earlier)),
                 }
-                if end < part.end {
+                if count < wanted {
                     break 'batches;
                 }
                 room -= count;
                 remaining = if is_throttling { 0 } else { remaining.saturating_sub(count) };
             }
         }
-        (acquired, skipped)
+        (chosen, skipped)
     }
 
-    /// How many records of `batch` are delivered together after so many failures. The number halves with each failure,
-    /// and the last delivery is of one record, so that a record that crashes its worker takes no other to the limit.
-    fn throttled_count(&self, deliveries: u16, batch: LogBatch) -> u64 {
-        if self.is_last_delivery(deliveries) {
-            return 1;
-        }
-        let halvings = u32::from(deliveries - self.throttle_threshold()) + 1;
+    /// How many records of `batch` are delivered together after so many failures. The number halves with each failure.
+    fn halved_count(&self, earlier: Deliveries, batch: LogBatch) -> u64 {
+        let halvings = u32::from(earlier.failed() - self.halving_threshold()) + 1;
         batch.end.since(batch.first).checked_shr(halvings).unwrap_or(0).max(1)
     }
 
-    /// How often the first available record was delivered.
-    fn next_deliveries(&self) -> u16 {
-        let next = self.runs.all().iter().find_map(|run| match run.phase {
-            Phase::Available { deliveries } => Some(deliveries),
-            _ => None,
-        });
-        next.expect("the last run is available")
-    }
-
-    fn would_mix_last_delivery(&self, member: &M, next_deliveries: u16) -> bool {
-        self.runs.all().iter().any(|run| match &run.phase {
-            Phase::Acquired { deliveries, member: holder, .. } if holder == member => {
-                self.is_last_delivery(next_deliveries) || self.is_last_delivery(deliveries - 1)
+    /// The available runs, without the suspects that must wait for the member's current one.
+    fn available_to(&self, member: &ShareMember<M>) -> impl Iterator<Item = (Range<Offset>, Portion)> {
+        let mut has_suspect = self.holds_suspect(member);
+        self.runs.all().iter().filter_map(move |run| {
+            let Phase::Available(earlier) = run.phase else { return None };
+            let portion = self.portion(member, earlier);
+            if portion == Portion::Suspect && std::mem::replace(&mut has_suspect, true) {
+                return None;
             }
-            _ => false,
+            Some((run.first..run.end, portion))
         })
     }
 
-    /// Whether the delivery after so many is the last, and of one record.
-    fn is_last_delivery(&self, deliveries: u16) -> bool {
-        self.is_throttled(deliveries) && deliveries.saturating_add(1) >= self.config.delivery_limit
+    /// The portion of each run that `member` holds.
+    fn held_by(&self, member: &ShareMember<M>) -> impl Iterator<Item = Portion> {
+        self.runs.all().iter().filter_map(move |run| match &run.phase {
+            Phase::Acquired { earlier, member: holder, .. } if holder == member => {
+                Some(self.portion(member, *earlier))
+            }
+            _ => None,
+        })
     }
 
-    fn is_throttled(&self, deliveries: u16) -> bool {
-        deliveries >= self.throttle_threshold()
+    fn holds_suspect(&self, member: &ShareMember<M>) -> bool {
+        member.is_native && self.held_by(member).any(|held| held == Portion::Suspect)
     }
 
-    /// As in Kafka, a single failure never throttles, because every worker that stops causes one.
-    fn throttle_threshold(&self) -> u16 {
+    fn would_mix_last_delivery(&self, member: &ShareMember<M>, next: Portion) -> bool {
+        self.held_by(member).any(|held| held == Portion::Alone || next == Portion::Alone)
+    }
+
+    fn portion(&self, member: &ShareMember<M>, earlier: Deliveries) -> Portion {
+        let is_last = |charged: u16| charged.saturating_add(1) >= self.config.delivery_limit;
+        match member.is_native {
+            true if is_last(earlier.lost) => Portion::Alone,
+            true if earlier.lost >= SUSPECT_LOSSES => Portion::Suspect,
+            true => Portion::Ordinary,
+            false if earlier.failed() < self.halving_threshold() => Portion::Ordinary,
+            false if is_last(earlier.failed()) => Portion::Alone,
+            false => Portion::Halved,
+        }
+    }
+
+    /// As in Kafka, a single failure never halves a portion, because every worker that stops causes one.
+    fn halving_threshold(&self) -> u16 {
         self.config.delivery_limit.div_ceil(2).max(2)
     }
 }

@@ -2,11 +2,13 @@
 
 use std::iter::once;
 use std::ops::Range;
+use std::sync::Arc;
 
 use quire_protocol::Offset;
 
 use super::runs::{Phase, Runs, UNBOUNDED};
 use super::{RejectCause, ShareState};
+use crate::Time;
 use crate::group_config::ShareConfig;
 use crate::mutant::{self, Mutant};
 
@@ -27,6 +29,8 @@ pub struct SharePartition<M> {
     committed: Revision,
     /// How many records have reached the delivery limit since [`take_given_up`](Self::take_given_up).
     pub(super) given_up: u64,
+    /// Whether a native member has acquired or renewed a lock since the last write.
+    pub(super) has_unstored_locks: bool,
 }
 
 /// Counts the changes of the stored state since the load. Revisions of different loads are unrelated.
@@ -34,7 +38,7 @@ pub struct SharePartition<M> {
 pub struct Revision(u64);
 
 /// Consecutive records whose dead letters must be appended.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DueLetters {
     /// The first offset. Retention or compaction may have removed the records.
     pub first: Offset,
@@ -44,6 +48,8 @@ pub struct DueLetters {
     pub deliveries: u16,
     /// Why the records were rejected.
     pub cause: RejectCause,
+    /// The error of the last delivery, if a native member had it.
+    pub error: Option<Arc<str>>,
 }
 
 impl Revision {
@@ -56,15 +62,16 @@ impl Revision {
 
 impl<M: Clone + PartialEq> SharePartition<M> {
     /// Continues from a committed state.
-    pub fn new(state: &ShareState, config: ShareConfig) -> SharePartition<M> {
+    pub fn new(now: Time, state: &ShareState, config: ShareConfig) -> SharePartition<M> {
         let mut partition = SharePartition {
             config,
-            runs: Runs::load(state),
+            runs: Runs::load(now, state),
             log_start: Offset::ZERO,
             revision: Revision::LOADED,
             written: Revision::LOADED,
             committed: Revision::LOADED,
             given_up: 0,
+            has_unstored_locks: false,
         };
         partition.drop_letters_without_topic();
         partition
@@ -91,7 +98,7 @@ impl<M: Clone + PartialEq> SharePartition<M> {
     pub fn on_log_start(&mut self, log_start: Offset) {
         self.log_start = self.log_start.max(log_start);
         self.finish(once(Offset::ZERO..log_start), |phase| {
-            matches!(phase, Phase::Available { .. } | Phase::Acquired { .. })
+            !matches!(phase, Phase::Rejected { .. } | Phase::Finished)
         });
     }
 
@@ -104,14 +111,33 @@ impl<M: Clone + PartialEq> SharePartition<M> {
         }
     }
 
+    /// Makes a write due if native members' locks have changed, and returns the revision that has them. An acquisition causes no write
+    /// by itself, because most locks end sooner than a write would.
+    pub fn store_locks(&mut self) -> Revision {
+        if std::mem::take(&mut self.has_unstored_locks) {
+            self.revision = self.revision.next();
+        }
+        self.revision
+    }
+
+    /// Returns the bytes of the error texts that wait for their dead letters.
+    pub fn error_bytes(&self) -> usize {
+        let length = |phase: &Phase<M>| match phase {
+            Phase::Rejected { error: Some(error), .. } => error.len(),
+            _ => 0,
+        };
+        self.runs.all().iter().map(|run| length(&run.phase)).sum()
+    }
+
     /// Returns the state to store, if it has changed and no write is in flight. If the write is fenced or its outcome is
     /// unknown, the caller fails the waiting acknowledgements, drops this value, and loads again.
-    pub fn take_write(&mut self) -> Option<ShareState> {
+    pub fn take_write(&mut self, now: Time) -> Option<ShareState> {
         if self.written > self.committed || self.is_stored() {
             return None;
         }
         self.written = self.revision;
-        Some(self.runs.to_stored())
+        self.has_unstored_locks = false;
+        Some(self.runs.to_stored(now))
     }
 
     /// Returns how many records have reached the delivery limit since the last call. The caller stores the number with the state
@@ -139,8 +165,8 @@ impl<M: Clone + PartialEq> SharePartition<M> {
     /// [`on_letters_appended`](Self::on_letters_appended), so the caller keeps one append in flight.
     pub fn due_letters(&self) -> impl Iterator<Item = DueLetters> {
         self.runs.all().iter().filter_map(|run| match run.phase {
-            Phase::Rejected { deliveries, cause, stored_by } if stored_by <= self.committed => {
-                Some(DueLetters { first: run.first, end: run.end, deliveries, cause })
+            Phase::Rejected { deliveries, cause, ref error, stored_by } if stored_by <= self.committed => {
+                Some(DueLetters { first: run.first, end: run.end, deliveries, cause, error: error.clone() })
             }
             _ => None,
         })
@@ -157,6 +183,9 @@ impl<M: Clone + PartialEq> SharePartition<M> {
         if changes.iter().any(|(_, phase)| !matches!(phase, Phase::Acquired { .. })) {
             self.revision = self.revision.next();
         }
+        self.has_unstored_locks |= changes
+            .iter()
+            .any(|(_, phase)| matches!(phase, Phase::Acquired { member, .. } if member.is_native));
         self.runs.set(changes);
     }
 

@@ -1,24 +1,28 @@
 //! The stored form of a share partition. FORMAT.md has its layout.
 
 use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
 
 use prost::encoding::{decode_varint, encode_varint};
-use quire_protocol::Offset;
+use quire_protocol::{Offset, limits};
 
-/// No record is acquired this far beyond the start offset, or farther. A fetch may exceed the group's lock limit to
-/// complete a batch, so this limit bounds the state whatever the size of batches.
-pub const SPAN_MAX: u64 = 20_000;
+/// The most records that are delivered and unfinished. A fetch may exceed the group's lock limit to complete a batch, so this
+/// limit bounds the state whatever the size of batches.
+pub const UNFINISHED_MAX: u64 = limits::SHARE_LOCKS_MAX as u64;
 
-/// The most runs in a state: one for each offset of the span, and finished offsets after it.
-const RUNS_MAX: usize = SPAN_MAX as usize + 1;
+/// The most runs in a state. Each unfinished record can have a run, and a run of finished records after it.
+const RUNS_MAX: usize = 2 * UNFINISHED_MAX as usize + 1;
 
-/// One group's progress in one partition. It has no locks: an acquired record is stored as it was before.
+/// One group's progress in one partition. An acquired record is stored with its earlier deliveries only.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ShareState {
     /// Every record below this offset is finished.
     pub start: Offset,
     /// Ascending, disjoint, and not below `start`. A record outside them is available and was never delivered.
     pub runs: Vec<StateRun>,
+    /// Ascending by run. [`ShareState::encode`] omits them.
+    pub details: Vec<RunDetails>,
 }
 
 /// Consecutive offsets with the same state and delivery count.
@@ -32,6 +36,19 @@ pub struct StateRun {
     pub state: RecordState,
     /// How often each record was delivered. It is 0 for finished records, so that their runs merge.
     pub deliveries: u16,
+}
+
+/// More about one [`StateRun`].
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct RunDetails {
+    /// The run's index in the state.
+    pub run: usize,
+    /// How many of the run's deliveries ended because a native member crashed or lost the lock.
+    pub lost: u16,
+    /// How long the run is not delivered, counted from the time of the state.
+    pub wait: Duration,
+    /// The text for the run's dead letters.
+    pub error: Option<Arc<str>>,
 }
 
 /// The stored state of a record.
@@ -60,12 +77,9 @@ pub enum RejectCause {
 pub struct MalformedState;
 
 impl ShareState {
-    /// An upper bound on the length of an encoded state.
-    pub const BYTES_MAX: usize = 32 + 5 * RUNS_MAX;
-
     /// The state in which no record from `start` on was delivered.
     pub fn at(start: Offset) -> ShareState {
-        ShareState { start, runs: Vec::new() }
+        ShareState { start, ..ShareState::default() }
     }
 
     /// How many offsets after the start are finished. They do not count as lag.

@@ -17,22 +17,20 @@ pub struct ShareStatus<M> {
     pub oldest: OldestRecord<M>,
     /// How often that record was delivered.
     pub deliveries: u16,
-    /// The number of offsets from the start to the last delivered record. The lock limit applies to it.
-    pub in_flight: u64,
-    /// How many of them members hold.
+    /// How many records members hold.
     pub acquired: u64,
-    /// How many of them await their dead letters.
+    /// How many records wait for the end of a pause.
+    pub postponed: u64,
+    /// How many records await their dead letters.
     pub rejected: u64,
-    /// How many of them are finished.
-    pub finished: u64,
-    /// Whether no new record is delivered until the oldest is finished.
+    /// Whether no new record is delivered until an earlier one is finished.
     pub is_at_lock_limit: bool,
 }
 
 /// The state of the record at the start offset.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum OldestRecord<M> {
-    /// It awaits a fetch, or has not been produced yet.
+    /// It awaits a fetch or the end of a pause, or has not been produced yet.
     Available,
     /// A member holds it.
     Acquired {
@@ -49,25 +47,29 @@ impl<M: Clone + PartialEq> SharePartition<M> {
     /// Describes the partition.
     pub fn status(&self, now: Time) -> ShareStatus<M> {
         let (oldest, deliveries) = match &self.runs.all()[0].phase {
-            Phase::Available { deliveries } => (OldestRecord::Available, *deliveries),
-            Phase::Acquired { deliveries, member, since, .. } => {
-                (OldestRecord::Acquired { member: member.clone(), held_for: now.since(*since) }, *deliveries)
+            Phase::Available(deliveries) | Phase::Postponed { deliveries, .. } => {
+                (OldestRecord::Available, deliveries.total)
             }
+            Phase::Acquired { earlier, member, since, .. } => (
+                OldestRecord::Acquired { member: member.id.clone(), held_for: now.since(*since) },
+                earlier.next_number(),
+            ),
             Phase::Rejected { deliveries, .. } => (OldestRecord::Rejected, *deliveries),
             Phase::Finished => unreachable!("the start offset passes finished records"),
-        };
-        let count = |selects: fn(&Phase<M>) -> bool| -> u64 {
-            self.runs.all().iter().filter(|run| selects(&run.phase)).map(|run| run.end.since(run.first)).sum()
         };
         ShareStatus {
             start: self.start(),
             oldest,
             deliveries,
-            in_flight: self.runs.in_flight_end().since(self.start()),
-            acquired: count(|phase| matches!(phase, Phase::Acquired { .. })),
-            rejected: count(|phase| matches!(phase, Phase::Rejected { .. })),
-            finished: count(|phase| matches!(phase, Phase::Finished)),
-            is_at_lock_limit: self.runs.in_flight_end() >= self.window_end(self.start()),
+            acquired: self.runs.count(|phase| matches!(phase, Phase::Acquired { .. })),
+            postponed: self.runs.count(|phase| matches!(phase, Phase::Postponed { .. })),
+            rejected: self.runs.count(|phase| matches!(phase, Phase::Rejected { .. })),
+            is_at_lock_limit: self.locks_left() == 0,
         }
+    }
+
+    /// Counts the unfinished offsets of a log that ends at `end`.
+    pub fn lag(&self, end: Offset) -> u64 {
+        self.runs.unfinished() + end.since(self.runs.in_flight_end())
     }
 }

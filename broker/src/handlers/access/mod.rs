@@ -164,6 +164,7 @@ pub(super) fn is_allowed(
     resource: Resource,
 ) -> bool {
     image.acls().authorize(requester, operation, resource).is_allowed()
+        && image.origin_barring(requester, operation, resource).is_none()
 }
 
 /// Fails unless the caller may use the group for this purpose.
@@ -250,11 +251,24 @@ pub(super) fn may_describe(image: &Image, requester: Requester, topic: &str) -> 
 /// Fails unless the principal may perform the operation. The error is the same whether or not the resource exists.
 fn check(image: &Image, requester: Requester, operation: Operation, resource: Resource) -> Result<()> {
     let found = image.acls().authorize(requester, operation, resource);
-    if found.is_allowed() {
-        return Ok(());
-    }
-    let advice = explain(image, requester, operation, resource, found);
-    Err(refusal(requester, &describe_operation(operation, resource), &advice))
+    let advice = match found.is_allowed() {
+        true => explain_barring_origin(image, requester, operation, resource),
+        false => Some(explain(image, requester, operation, resource, found)),
+    };
+    advice.map_or(Ok(()), |advice| Err(refusal(requester, &describe_operation(operation, resource), &advice)))
+}
+
+/// Says why a permission on a dead-letter topic is not enough, if it is not.
+pub(super) fn explain_barring_origin(
+    image: &Image,
+    requester: Requester,
+    operation: Operation,
+    resource: Resource,
+) -> Option<Sentence> {
+    let origin = image.origin_barring(requester, operation, resource)?;
+    let found = image.acls().authorize(requester, operation, Resource::Topic(origin));
+    let advice = explain(image, requester, operation, Resource::Topic(origin), found);
+    Some(sentence!("its dead letters have records of {origin:?}, which the user may not consume; {advice}"))
 }
 
 fn refusal(requester: Requester, what: &str, advice: &Sentence) -> RequestError {

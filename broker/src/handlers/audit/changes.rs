@@ -175,6 +175,7 @@ pub(super) fn of_metadata(image: &Image, request: &Request) -> Vec<Event> {
         | Request::TrimArchive { .. }
         | Request::CatalogStored { .. }
         | Request::ArchiveRemoved { .. }
+        | Request::PrepareDeadLetters { .. }
         | Request::Deletion(DeletionRequest::Expire(_))
         | Request::ChangeInSync(_)
         | Request::Restore(_)
@@ -238,6 +239,7 @@ pub(super) fn of_group(context: &Context, request: &group::Request) -> Option<Ev
             ShareRequest::Load { .. }
             | ShareRequest::Write { .. }
             | ShareRequest::Check { .. }
+            | ShareRequest::Start { .. }
             | ShareRequest::Offsets { .. },
         )
         | group::Request::Rematch(_)

@@ -199,7 +199,7 @@ mod tests {
         let share = |name, position: (TopicPartition, Offset)| {
             let run =
                 StateRun { first: Offset(5), end: Offset(8), state: RecordState::Finished, deliveries: 0 };
-            let state = ShareState { start: position.1, runs: vec![run] };
+            let state = ShareState { runs: vec![run], ..ShareState::at(position.1) };
             GroupOffsets { shares: [(position.0, state)].into(), ..group(name, 1, 5, &[position]) }
         };
         let groups = [

@@ -48,7 +48,7 @@ impl PrincipalState {
                 .filter(|listed| listed.token.is_issued_by(principal))
                 .collect(),
             dead_letter_groups: groups
-                .filter(|group| image.copy_user(group) == Some(principal))
+                .filter(|group| image.copy_requester(group).is_some_and(|user| user.principal == principal))
                 .map(str::to_owned)
                 .collect(),
         }

@@ -11,7 +11,7 @@ use futures_util::FutureExt;
 use futures_util::future::select_all;
 use quire_engine::share::{Acquired, BatchKind, LogBatch, RecordLimit};
 use quire_protocol::transaction::IsolationLevel;
-use quire_protocol::{ErrorCode, Offset, TopicPartition, frame, limits};
+use quire_protocol::{ErrorCode, LeaderEpoch, Offset, TopicPartition, frame, limits};
 use quire_shard::error::{RequestError, Result};
 use tokio::time::Instant;
 
@@ -60,6 +60,8 @@ pub(crate) struct FetchedPartition {
     pub(crate) error: Option<ShareError>,
     pub(crate) batches: Vec<Bytes>,
     pub(crate) acquired: Vec<Acquired>,
+    /// The epoch in which the records were locked.
+    pub(crate) leader_epoch: LeaderEpoch,
 }
 
 /// Where a fetch may acquire records although other fetches wait.
@@ -182,7 +184,7 @@ impl ShareSession {
         for id in ids {
             authorized.take_if(|(topic, _)| *topic != id.topic);
             let (_, topic) = authorized.get_or_insert_with(|| (id.topic, authorize_topic(caller, id.topic)));
-            let mut part = FetchedPartition { id, error: None, batches: Vec::new(), acquired: Vec::new() };
+            let mut part = FetchedPartition::empty(id);
             let result = match topic {
                 Ok(topic) => self.fetch_partition(*topic, turn, &mut part, &mut response).await,
                 Err(error) => Err(error.clone()),
@@ -220,6 +222,7 @@ impl ShareSession {
         }
         let (attachment, ahead) = self.open_partition(&log)?;
         let share = &attachment.share;
+        part.leader_epoch = share.leader_epoch;
         if turn == Turn::Nowhere {
             share.on_fetch();
         }
@@ -234,12 +237,14 @@ impl ShareSession {
             // A last delivery has filled the response, or the fetch is too old, so the turn passes on.
             share.offer();
         }
-        if !has_turn || is_full || share.next_read(1).is_none() {
+        if !has_turn || is_full || !share.has_available_records() {
             return Ok(());
         }
 
         let lacks_claim = !is_claimed && attachment.is_next_last_delivery();
-        if response.admission == Admission::Nothing || lacks_claim || attachment.must_acknowledge_first() {
+        let is_withheld =
+            lacks_claim || attachment.must_acknowledge_first() || attachment.next_read(1).is_none();
+        if response.admission == Admission::Nothing || is_withheld {
             response.fetched.awaits_acknowledgement = true;
             share.offer();
             return Ok(());
@@ -256,6 +261,16 @@ impl ShareSession {
 }
 
 impl FetchedPartition {
+    pub(crate) fn empty(id: TopicPartition) -> FetchedPartition {
+        FetchedPartition {
+            id,
+            error: None,
+            batches: Vec::new(),
+            acquired: Vec::new(),
+            leader_epoch: LeaderEpoch(0),
+        }
+    }
+
     /// Other errors wait for the end of the fetch, because clients repeat it without a pause.
     fn is_urgent(&self) -> bool {
         match &self.error {
@@ -300,7 +315,7 @@ impl<'a> PartitionFetch<'a, '_> {
             return Ok(Step::Stop);
         }
         let mut cursor = share.lock_reading();
-        let next = share.next_read(records).filter(|next| next.offsets.start >= self.sent_end);
+        let next = self.attachment.next_read(records).filter(|next| next.offsets.start >= self.sent_end);
         let Some(NextRead { offsets, isolation }) = next else { return Ok(Step::Stop) };
         // A read verifies each of its bytes, so it takes only as many as the records are expected to have.
         let expected =
@@ -359,7 +374,10 @@ impl<'a> PartitionFetch<'a, '_> {
             if is_alone || *bytes_left == 0 { 0 } else { records.records.saturating_sub(count) };
         for range in acquired {
             match self.part.acquired.last_mut() {
-                Some(last) if (last.end, last.deliveries) == (range.first, range.deliveries) => {
+                Some(last)
+                    if (last.end, last.deliveries, last.lost)
+                        == (range.first, range.deliveries, range.lost) =>
+                {
                     last.end = range.end
                 }
                 _ => self.part.acquired.push(range),

@@ -51,8 +51,8 @@ impl ShareSession {
 
     fn next_last_delivery(&self) -> Option<(TopicPartition, &Attachment)> {
         let fetched = self.partitions.iter().filter(|(_, partition)| partition.is_fetched);
-        fetched.filter_map(|(id, partition)| Some((*id, partition.attachment.as_ref()?))).find(
-            |(_, attachment)| attachment.is_next_last_delivery() && attachment.share.next_read(1).is_some(),
-        )
+        fetched
+            .filter_map(|(id, partition)| Some((*id, partition.attachment.as_ref()?)))
+            .find(|(_, attachment)| attachment.is_next_last_delivery() && attachment.next_read(1).is_some())
     }
 }

@@ -1,14 +1,17 @@
 //! The heartbeats of share group members.
 
-use quire_engine::group::Generation;
 use quire_engine::group::records::MemberKind;
 use quire_engine::group::request::{Heartbeat, HeartbeatResponse};
-use quire_protocol::ErrorCode;
+use quire_engine::group::{CoordinatorError, Generation, Request, Response};
+use quire_engine::group_config::{OffsetReset, Overrides};
+use quire_protocol::{CollectBTree, ErrorCode};
 use quire_shard::error::{RequestError, Result};
 
+use super::{creation, starts};
 use crate::handlers::access::{self, Operation, Resource};
 use crate::handlers::caller::Caller;
-use crate::handlers::consumer_group;
+use crate::handlers::consumer_group::{self, HeartbeatError};
+use crate::handlers::groups::{AuthorizedGroup, GroupAction};
 
 /// Returns a member's heartbeat with the group's timeouts, and without the fields that a request may add.
 pub(crate) fn new_heartbeat(caller: &Caller, group: &str, member: &str, epoch: Generation) -> Heartbeat {
@@ -26,8 +29,60 @@ pub(crate) fn new_heartbeat(caller: &Caller, group: &str, member: &str, epoch: G
     }
 }
 
-/// Handles the heartbeat of a native member. Returns `None` if the member left.
-pub(crate) async fn heartbeat(caller: &Caller, heartbeat: Heartbeat) -> Result<Option<HeartbeatResponse>> {
+/// Handles a heartbeat. `stated` has the settings that the group must have. Returns `None` if the member left.
+pub(crate) async fn heartbeat(
+    caller: &Caller,
+    heartbeat: Heartbeat,
+    stated: Overrides,
+) -> Result<Option<HeartbeatResponse>, HeartbeatError> {
+    if heartbeat.topics.is_none() || heartbeat.epoch < Generation::JOIN_EPOCH {
+        return consumer_group::heartbeat(caller, heartbeat).await;
+    }
+    // Boxed, to keep the future of every other heartbeat small.
+    Box::pin(subscribe(caller, heartbeat, stated)).await
+}
+
+/// Handles a heartbeat that names the member's topics, and may create the group.
+async fn subscribe(
+    caller: &Caller,
+    heartbeat: Heartbeat,
+    stated: Overrides,
+) -> Result<Option<HeartbeatResponse>, HeartbeatError> {
+    let name = heartbeat.group.clone();
+    let topics = heartbeat.topics.iter().flatten().cloned().collect_set();
+    let group =
+        AuthorizedGroup::authorize(caller, GroupAction::Join, &name).map_err(HeartbeatError::GroupDenied)?;
+    for topic in &topics {
+        access::authorize(caller, Operation::Describe, Resource::Topic(topic))
+            .map_err(HeartbeatError::TopicDenied)?;
+    }
+    let stated = creation::read_stated(stated).map_err(HeartbeatError::Settings)?;
+
+    let mut started = Default::default();
+    match group.send_raw(Request::Describe { group: name.clone() }).await {
+        Ok(Response::Description(known)) => started = known.shares.iter().map(|(id, _)| *id).collect_set(),
+        Err(CoordinatorError::UnknownGroup { .. }) if heartbeat.epoch == Generation::JOIN_EPOCH => {
+            heartbeat.validate_join()?;
+            creation::set_up(caller, &name, &stated).await.map_err(HeartbeatError::Settings)?;
+        }
+        Ok(_) | Err(CoordinatorError::UnknownGroup { .. }) => {}
+        Err(error) => return Err(error.into()),
+    }
+    creation::check_stated(&caller.image(), &name, &stated).map_err(HeartbeatError::Settings)?;
+
+    let response = consumer_group::heartbeat(caller, heartbeat).await?;
+    if caller.image().group_config(&name).share.offset_reset == OffsetReset::Latest {
+        starts::start_at_ends(caller, &group, &topics, &started).await?;
+    }
+    Ok(response)
+}
+
+/// As [`heartbeat`], for a native member.
+pub(crate) async fn native_heartbeat(
+    caller: &Caller,
+    heartbeat: Heartbeat,
+    stated: Overrides,
+) -> Result<Option<HeartbeatResponse>> {
     if heartbeat.member.is_empty() {
         return Err(RequestError::invalid("a member has no id: the client must choose one"));
     }
@@ -36,7 +91,7 @@ pub(crate) async fn heartbeat(caller: &Caller, heartbeat: Heartbeat) -> Result<O
         access::authorize(caller, Operation::Read, Resource::Topic(topic))?;
     }
 
-    consumer_group::heartbeat(caller, heartbeat).await.map_err(|error| match RequestError::from(error) {
+    self::heartbeat(caller, heartbeat, stated).await.map_err(|error| match RequestError::from(error) {
         // The group was deleted after it had removed the member, so the member must join again.
         error if error.code == ErrorCode::UnknownGroup => {
             RequestError::new(ErrorCode::UnknownMember, error.message)

@@ -1,13 +1,15 @@
 //! Share groups: their members, their sessions at partition leaders, and their start offsets.
 
+pub(crate) mod creation;
 mod fetch;
 mod last_delivery;
 mod members;
 pub(crate) mod offsets;
 pub(crate) mod refused_copies;
 mod session;
+mod starts;
 pub(super) mod unchecked_copies;
 
 pub(crate) use fetch::{FetchLimits, Fetched, FetchedPartition};
-pub(crate) use members::{heartbeat, new_heartbeat};
+pub(crate) use members::{heartbeat, native_heartbeat, new_heartbeat};
 pub(crate) use session::{PendingCommit, ShareError, ShareSession, check_group, open_session};

@@ -44,7 +44,7 @@ pub(crate) async fn findings(
 
 fn copies_for_user(image: &Image, group: &str) -> bool {
     let config = image.group_config(group).share;
-    config.copies_record && config.dead_letter_topic.is_some() && image.copy_user(group).is_some()
+    config.copies_record && config.dead_letter_topic.is_some() && image.copy_requester(group).is_some()
 }
 
 fn check_topic(

@@ -2,19 +2,19 @@
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
-use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
 
 use quire_base::budget::Reservation;
 use quire_engine::group_config::OffsetReset;
-use quire_engine::share::{AcknowledgeError, Acknowledgement, Claim};
+use quire_engine::share::{AcknowledgeError, Acknowledgement, Claim, EarlierLock, ShareMember};
 use quire_host::clock::Clock;
 use quire_protocol::transaction::IsolationLevel;
 use quire_protocol::{ErrorCode, Timestamp, TopicId, TopicPartition, group_name, limits};
 use quire_shard::error::{RequestError, Result};
 use tokio::sync::oneshot;
 
+use crate::audit::Protocol;
 use crate::handlers::access::{self, GroupAction, Operation};
 use crate::handlers::authorized::{AuthorizedTopic, ReadablePartition, ToConsume, TopicDenial, TopicRef};
 use crate::handlers::caller::Caller;
@@ -30,7 +30,7 @@ const PARTITION_BYTES: usize = 384;
 /// Dropping it releases the member's records.
 pub(crate) struct ShareSession {
     account: Arc<GroupAccount>,
-    holder: Holder,
+    holder: ShareMember<Holder>,
     pub(super) partitions: BTreeMap<TopicPartition, SessionPartition>,
     /// The partition that began the last response with records. The next fetch starts after it.
     pub(super) last_served: Option<TopicPartition>,
@@ -82,7 +82,7 @@ pub(crate) fn open_session(caller: &Caller, group: &str, member: &str) -> Result
     Ok(ShareSession {
         _memory: account.reserve(SESSION_BYTES)?,
         account,
-        holder: Holder(member.into()),
+        holder: ShareMember { id: Holder(member.into()), is_native: caller.protocol != Protocol::Kafka },
         partitions: BTreeMap::new(),
         last_served: None,
         claim: None,
@@ -118,15 +118,7 @@ impl ShareSession {
 
     /// Adds a partition to later fetches. Fails only for lack of memory: each fetch reports the other errors.
     pub(crate) fn attach(&mut self, id: TopicPartition) -> Result<()> {
-        let partition = match self.partitions.entry(id) {
-            Entry::Occupied(known) => known.into_mut(),
-            Entry::Vacant(new) => new.insert(SessionPartition {
-                is_fetched: false,
-                attachment: None,
-                ahead: ReadAheadState::default(),
-                _memory: self.account.reserve(PARTITION_BYTES)?,
-            }),
-        };
+        let partition = self.add_partition(id)?;
         if !std::mem::replace(&mut partition.is_fetched, true)
             && let Some(attachment) = &partition.attachment
         {
@@ -146,6 +138,37 @@ impl ShareSession {
         self.partitions.values_mut().for_each(|partition| partition.is_fetched = false);
     }
 
+    /// Starts to load the partitions that the session fetches, so that they get their start offsets even if the member is too busy to
+    /// fetch. A fetch reports the errors.
+    pub(crate) fn open_partitions(&mut self, caller: &Caller) {
+        for id in Vec::from_iter(self.partitions()) {
+            if self.attachment(id).is_none()
+                && let Ok(topic) = authorize_topic(caller, id.topic)
+                && let Ok(log) = topic.led_partition(id.partition)
+            {
+                let _ = self.open_partition(&log);
+            }
+        }
+    }
+
+    /// Counts the unfinished records of the partitions that it fetches.
+    pub(crate) fn lag(&self) -> u64 {
+        self.partitions().filter_map(|id| self.attachment(id)).map(|attachment| attachment.share.lag()).sum()
+    }
+
+    /// Gives the member its locks back, as far as the records were not delivered again. Fails with a
+    /// temporary error until the partition is loaded.
+    pub(crate) fn reclaim(
+        &mut self,
+        caller: &Caller,
+        id: TopicPartition,
+        locks: &[EarlierLock],
+    ) -> Result<(), ShareError> {
+        let log = authorize_topic(caller, id.topic)?.led_partition(id.partition)?;
+        self.add_partition(id)?;
+        self.open_partition(&log)?.0.reclaim(locks).map_err(ShareError::State)
+    }
+
     /// Applies all of a partition's acknowledgements, or none.
     pub(crate) fn acknowledge(
         &mut self,
@@ -157,6 +180,18 @@ impl ShareSession {
         let commit = self.attachment(id).ok_or(ShareError::NotHeld)?.acknowledge(acknowledgements);
         self.settle_claim(id);
         commit.map_err(ShareError::Acknowledge)?.map(PendingCommit).ok_or(ShareError::NotHeld)
+    }
+
+    fn add_partition(&mut self, id: TopicPartition) -> Result<&mut SessionPartition> {
+        Ok(match self.partitions.entry(id) {
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(new) => new.insert(SessionPartition {
+                is_fetched: false,
+                attachment: None,
+                ahead: ReadAheadState::default(),
+                _memory: self.account.reserve(PARTITION_BYTES)?,
+            }),
+        })
     }
 
     pub(super) fn attachment(&self, id: TopicPartition) -> Option<&Attachment> {
@@ -174,7 +209,7 @@ impl ShareSession {
         &mut self,
         log: &ReadablePartition<'_>,
     ) -> Result<(&Attachment, &mut ReadAheadState), ShareError> {
-        let partition = self.partitions.get_mut(&log.id()).expect("the session fetches it");
+        let partition = self.partitions.get_mut(&log.id()).expect("the session has it");
         if let Some(cause) = partition.attachment.as_ref().and_then(|it| it.share.closed_by()) {
             partition.attachment = None;
             if !is_temporary(&cause) {
@@ -206,6 +241,16 @@ impl PendingCommit {
 }
 
 impl ShareError {
+    /// Whether an acknowledgement can succeed later, at this broker or at the partition's next leader.
+    pub(crate) fn can_repeat(&self) -> bool {
+        match self {
+            ShareError::Partition(error) | ShareError::State(error) => {
+                is_temporary(error) || error.code == ErrorCode::FencedLeaderEpoch
+            }
+            ShareError::Topic(_) | ShareError::NotHeld | ShareError::Acknowledge(_) => false,
+        }
+    }
+
     /// Returns the error of this partition with a native error code.
     pub(crate) fn into_request_error(self, caller: &Caller, id: TopicPartition) -> RequestError {
         match self {
@@ -244,17 +289,21 @@ pub(super) fn authorize_topic(
     if topic.is_offsets_topic { Err(ShareError::Topic(TopicDenial::NotAuthorized)) } else { Ok(topic) }
 }
 
-fn initial_offset(log: &ReadablePartition<'_>, group: &str) -> InitialOffset {
+/// The future reads the setting, because a new group's settings can reach this broker after its member.
+fn initial_offset(log: &ReadablePartition<'_>, group: &Arc<str>) -> InitialOffset {
     let isolation = IsolationLevel::ReadUncommitted;
-    match log.caller.image().group_config(group).share.offset_reset {
-        OffsetReset::Earliest => Box::pin(ready(Ok(log.log_start()))),
-        OffsetReset::Latest => Box::pin(ready(Ok(log.readable_end(isolation)))),
-        OffsetReset::ByDuration(age) => {
-            let caller = log.caller.for_background_work();
-            let handle = log.handle.clone();
-            let age_ms = i64::try_from(age.as_millis()).unwrap_or(i64::MAX);
-            let time = Timestamp(caller.context.clock.now().timestamp.0.saturating_sub(age_ms).max(0));
-            Box::pin(async move { Ok(find_by_timestamp(&caller, &handle, time, isolation).await?.offset) })
+    let (caller, handle, group) = (log.caller.for_background_work(), log.handle.clone(), group.clone());
+    let end = log.readable_end(isolation);
+    Box::pin(async move {
+        let offset_reset = caller.image().group_config(&group).share.offset_reset;
+        match offset_reset {
+            OffsetReset::Earliest => Ok(handle.log_start()),
+            OffsetReset::Latest => Ok(end),
+            OffsetReset::ByDuration(age) => {
+                let age_ms = i64::try_from(age.as_millis()).unwrap_or(i64::MAX);
+                let time = Timestamp(caller.context.clock.now().timestamp.0.saturating_sub(age_ms).max(0));
+                Ok(find_by_timestamp(&caller, &handle, time, isolation).await?.offset)
+            }
         }
-    }
+    })
 }

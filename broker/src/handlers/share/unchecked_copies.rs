@@ -23,7 +23,8 @@ pub(in crate::handlers) fn findings(
     let unchecked = image.configured_groups().filter_map(|(group, _)| {
         let config = image.group_config(group).share;
         let topic = config.dead_letter_topic?;
-        let is_unchecked = config.copies_record && image.copy_user(group).is_none();
+        let is_unchecked =
+            config.copies_record && image.copy_user(group).is_none() && !image.has_guarded_letters(group);
         (is_unchecked && is_visible(&topic, Some(group))).then_some((group, topic))
     });
     let exposed = unchecked.filter(|(_, topic)| has_limited_reader(image, topic)).take(GROUPS_MAX);
@@ -59,7 +60,7 @@ fn has_limited_reader(image: &Image, topic: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use quire_engine::controller::image::acls::{Acl, Role};
-    use quire_engine::controller::{ChangeGroupConfig, Request};
+    use quire_engine::controller::{ChangeGroupConfig, CreateTopic, Request};
     use quire_host::metadata_log::Metadata;
     use quire_shard::testing::SharedMetadata;
 
@@ -92,6 +93,8 @@ mod tests {
             })
         };
 
+        let topic = CreateTopic { name: "dlq.a".into(), partitions: 1, ..CreateTopic::default() };
+        metadata.apply_request(Request::CreateTopic(topic)).expect("it is valid");
         let steps = [
             copy("", "true"),
             grant("auditor", ""),

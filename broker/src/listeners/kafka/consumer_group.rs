@@ -18,7 +18,7 @@ use quire_engine::group::description::{
 use quire_engine::group::records::{MemberKind, Protocol};
 use quire_engine::group::request::{Heartbeat, HeartbeatResponse, PatternMatches};
 use quire_engine::group::{Assignor, CoordinatorError, Generation, Partitions};
-use quire_engine::group_config::MemberTiming;
+use quire_engine::group_config::{MemberTiming, Overrides};
 use quire_protocol::{CollectBTree, TopicId, limits};
 
 use super::client::Client;
@@ -30,6 +30,7 @@ use super::partitions::topic_partition;
 use crate::handlers::consumer_group::{self, HeartbeatError};
 use crate::handlers::describe::topic_by_name;
 use crate::handlers::groups::{self, AuthorizedGroup, GroupAction};
+use crate::handlers::share;
 
 /// librdkafka uses the interval as the heartbeat's timeout, and then closes the connection with the commits that are in flight.
 const HEARTBEAT_INTERVAL_MIN: Duration = Duration::from_secs(1);
@@ -79,7 +80,13 @@ pub(super) async fn send_heartbeat(
         .check_coordinator_known(&heartbeat.group)
         .map_err(|error| Failure::new(errors::NOT_COORDINATOR, error.message))?;
     let epoch = heartbeat.epoch;
-    consumer_group::heartbeat(&client.caller, heartbeat).await.map_err(|error| failure(&error, epoch))
+    let result = match heartbeat.kind {
+        MemberKind::Share => share::heartbeat(&client.caller, heartbeat, Overrides::new()).await,
+        MemberKind::Consumer | MemberKind::Native => {
+            consumer_group::heartbeat(&client.caller, heartbeat).await
+        }
+    };
+    result.map_err(|error| failure(&error, epoch))
 }
 
 /// Kafka reports a missing permission before an invalid field.
@@ -188,6 +195,8 @@ fn failure(error: &HeartbeatError, epoch: Generation) -> Failure {
     let error_code = match error {
         HeartbeatError::GroupDenied(_) => errors::GROUP_AUTHORIZATION_FAILED,
         HeartbeatError::TopicDenied(_) => errors::TOPIC_AUTHORIZATION_FAILED,
+        HeartbeatError::Settings(cause) if cause.code.is_retriable() => errors::COORDINATOR_NOT_AVAILABLE,
+        HeartbeatError::Settings(_) => errors::INVALID_REQUEST,
         HeartbeatError::Pattern(_) => INVALID_REGULAR_EXPRESSION,
         HeartbeatError::Rejected(rejection) => match rejection {
             CoordinatorError::FencedMemberEpoch { .. } => FENCED_MEMBER_EPOCH,

@@ -69,8 +69,7 @@ impl Scheduler {
         let sessions = || self.sessions.iter().filter(|(_, session)| session.can_fetch());
         let with_backlog = sessions().filter(|(_, session)| session.has_backlog).count();
         let requested: usize = self.sessions.values().map(|session| session.requested).sum();
-        let free_workers =
-            self.limits.workers.saturating_sub(self.jobs.len() + self.queue.len() + self.last_attempts.len());
+        let free_workers = self.limits.workers.saturating_sub(self.jobs.len() + self.queue.len());
 
         // Workers that have each finished one record at the same moment are not quick.
         let read_ahead = match self.queued_bytes < READ_AHEAD_BYTES_MAX {
@@ -78,8 +77,7 @@ impl Scheduler {
             false => 0,
         };
         let capacity = self.limits.workers.saturating_add(read_ahead);
-        let mut room = capacity
-            .saturating_sub(self.records_in_jobs + self.queue.len() + self.last_attempts.len() + requested);
+        let mut room = capacity.saturating_sub(self.records_in_jobs + self.queue.len() + requested);
         if room < read_ahead / 2 && !self.queue.is_empty() {
             return (Vec::new(), None);
         }

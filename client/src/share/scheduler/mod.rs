@@ -1,24 +1,22 @@
 //! Decides which records are fetched, run, renewed and acknowledged. It has no clock and does no I/O.
 //!
 //! ```text
-//!  fetched ─► queued ─► in a job ── failed ──► backing off
-//!               │          │                       │
-//!            Return   Accept, Reject, GiveUp     Retry        ─► unconfirmed ─► counted
+//!  fetched ─► queued ─► in a job
+//!               │          │
+//!            Return   Accept, Retry, Reject, GiveUp   ─► unconfirmed ─► counted
 //! ```
-//! The member holds the lock of a record in the upper row, and renews it. Only the broker decides that a lock is lost: it fails an
-//! acknowledgement, delivers the record again, or ends the session.
-//!
-//! The member makes a failed record's last attempt itself, without releasing it first. A broker gives a last delivery only to a member
-//! that holds no other record, in case that record crashes its worker. With long jobs, that would stop the partition for minutes.
+//! The member holds the lock of a record in the upper row, and renews it. A failed record goes back to the broker with its back-off, so
+//! the pause outlasts the member. The member loses a lock when the broker refuses an acknowledgement, or delivers the record again.
 
 mod fetches;
+mod routes;
 mod session;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use quire_protocol::dead_letter::ERROR_BYTES_MAX;
 use quire_protocol::rpc::control::{ShareSessionRequest, ShareSettings};
 use quire_protocol::{BrokerId, Offset, TopicPartition};
 
@@ -30,8 +28,9 @@ use crate::pool::{
 };
 use crate::retry::{Backoff, Jitter};
 
-use super::decoder::AcquiredPartition;
+use super::decoder::{AcquiredPartition, Delivery};
 use fetches::RecentRecords;
+use routes::Route;
 use session::{Acknowledgement, Decision, Session, SessionState};
 
 /// Records that have waited this long for a worker are returned, so that other members can have them.
@@ -40,11 +39,17 @@ const QUEUE_TIME_MAX: Duration = Duration::from_millis(100);
 const RETRY_BACKOFF: Backoff = Backoff { first: Duration::from_millis(100), longest: Duration::from_secs(1) };
 /// A lock is renewed this many times within its duration, so that a late renewal does not lose it.
 const RENEWALS_PER_LOCK: u32 = 3;
+/// The default pauses after a record's failures. They grow steeply, so that five attempts outlast an outage of four minutes.
+const DEFAULT_PAUSES: [Duration; 4] =
+    [Duration::from_secs(2), Duration::from_secs(10), Duration::from_secs(50), Duration::from_secs(250)];
+/// A default pause is shortened randomly by up to this part, so that the records of an outage do not return at once.
+const DEFAULT_JITTER: f64 = 0.2;
 
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Limits {
     pub workers: usize,
-    pub backoff: Backoff,
+    /// `None` for the default pauses.
+    pub backoff: Option<Backoff>,
     pub attempt_timeout: Duration,
     pub drain_timeout: Duration,
     /// A session whose broker does not respond for this long has failed.
@@ -91,14 +96,15 @@ pub(super) struct Counts {
     pub bytes: usize,
     pub jobs: usize,
     pub partitions: usize,
+    pub lag: u64,
 }
 
 /// The member's lock on one record.
 #[derive(Debug, Clone, Copy)]
 struct Lock {
-    broker: BrokerId,
     partition: TopicPartition,
     offset: Offset,
+    delivery: Delivery,
     bytes: usize,
 }
 
@@ -108,13 +114,6 @@ struct QueuedRecord {
     /// The record, with its delivery count.
     delivery: (ConsumedRecord, u32),
     fetched_at: Instant,
-}
-
-#[derive(Debug)]
-struct FailedRecord {
-    lock: Lock,
-    /// The record with the number of its next attempt, if that is the last one.
-    last_attempt: Option<(ConsumedRecord, u32)>,
 }
 
 #[derive(Debug)]
@@ -149,6 +148,8 @@ pub(super) struct Scheduler {
     phase: Phase,
     is_paused: bool,
     sessions: BTreeMap<BrokerId, Session>,
+    /// Every partition in which the member has a lock has a route, and every route's broker has a session.
+    routes: BTreeMap<TopicPartition, Route>,
     queue: VecDeque<QueuedRecord>,
     queued_bytes: usize,
     jobs: BTreeMap<JobId, Job>,
@@ -156,10 +157,6 @@ pub(super) struct Scheduler {
     next_job: u64,
     /// The size of the next job.
     job_records: usize,
-    /// Failed records, by the end of their back-off and a number that makes the key unique.
-    backing_off: BTreeMap<(Instant, u64), FailedRecord>,
-    /// Records whose last attempt is due, and waits for a worker.
-    last_attempts: VecDeque<(Lock, (ConsumedRecord, u32))>,
     recent: RecentRecords,
     counts: Counts,
     actions: Vec<Action>,
@@ -174,14 +171,13 @@ impl Scheduler {
             phase: Phase::Running,
             is_paused: false,
             sessions: BTreeMap::new(),
+            routes: BTreeMap::new(),
             queue: VecDeque::new(),
             queued_bytes: 0,
             jobs: BTreeMap::new(),
             records_in_jobs: 0,
             next_job: 0,
             job_records: 1,
-            backing_off: BTreeMap::new(),
-            last_attempts: VecDeque::new(),
             recent: RecentRecords::new(now),
             counts: Counts::default(),
             actions: Vec::new(),
@@ -190,7 +186,13 @@ impl Scheduler {
 
     pub(super) fn counts(&self) -> Counts {
         let partitions = self.sessions.values().map(Session::partition_count).sum();
-        Counts { jobs: self.jobs.len(), partitions, ..self.counts }
+        let lag = self
+            .sessions
+            .values()
+            .filter(|session| session.partition_count() > 0)
+            .map(|session| session.lag)
+            .sum();
+        Counts { jobs: self.jobs.len(), partitions, lag, ..self.counts }
     }
 
     pub(super) fn has_ended(&self) -> bool {
@@ -210,6 +212,7 @@ impl Scheduler {
         if self.phase != Phase::Running {
             partitions.clear();
         }
+        partitions.retain(|_, led| !led.is_empty());
         for broker in partitions.keys() {
             self.sessions.entry(*broker).or_insert_with(|| Session::new(now));
         }
@@ -229,6 +232,13 @@ impl Scheduler {
         self.settings = settings;
         let session = self.session(broker);
         (session.state, session.active_at) = (SessionState::Open, now);
+        // A renewal reclaims the locks of an earlier session.
+        session.renew_at = Some(now);
+    }
+
+    pub(super) fn on_lag(&mut self, broker: BrokerId, lag: Option<u64>) {
+        let session = self.session(broker);
+        session.lag = lag.unwrap_or(session.lag);
     }
 
     /// Handles the response to a fetch. `has_error` says whether a partition has failed.
@@ -261,40 +271,49 @@ impl Scheduler {
         }
     }
 
-    /// Handles the response to the session's oldest unconfirmed request. `failed` has positions in its acknowledgements.
-    pub(super) fn on_acknowledged(&mut self, now: Instant, broker: BrokerId, failed: &BTreeSet<usize>) {
+    /// Handles the response to the session's oldest unconfirmed request. `failed` has positions in its acknowledgements, each with
+    /// whether it can be repeated.
+    pub(super) fn on_acknowledged(&mut self, now: Instant, broker: BrokerId, failed: &BTreeMap<usize, bool>) {
         let session = self.session(broker);
         session.active_at = now;
-        for (index, acknowledgement) in
-            session.unconfirmed.pop_front().unwrap_or_default().into_iter().enumerate()
-        {
-            if failed.contains(&index) {
-                self.on_acknowledgement_failed(broker, &acknowledgement);
+        for (index, sent) in session.unconfirmed.pop_front().unwrap_or_default().iter().enumerate() {
+            let can_repeat = failed.get(&index).copied();
+            if can_repeat == Some(true) && self.repeat_later(now, broker, sent) {
                 continue;
             }
-            match acknowledgement.decision {
-                Decision::Accept => self.counts.processed += acknowledgement.records(),
-                Decision::Reject | Decision::GiveUp => self.counts.dead += acknowledgement.records(),
-                Decision::Retry | Decision::Return | Decision::Renew | Decision::Gap => {}
+            if let Some(route) = self.routes.get_mut(&sent.partition).filter(|route| route.broker == broker) {
+                route.failing_since = None;
+            }
+
+            match sent.decision {
+                _ if can_repeat.is_some() => self.on_acknowledgement_failed(sent),
+                Decision::Accept => self.counts.processed += sent.records(),
+                Decision::Reject(_) | Decision::GiveUp(_) => self.counts.dead += sent.records(),
+                Decision::Retry(_) | Decision::Return | Decision::Renew | Decision::Gap => {}
             }
         }
     }
 
-    /// Handles a broker that no longer leads the partition.
-    pub(super) fn on_partition_moved(&mut self, broker: BrokerId, partition: TopicPartition) {
-        self.lose_locks(|lock| (lock.broker, lock.partition) == (broker, partition));
-    }
-
     pub(super) fn on_session_failed(&mut self, now: Instant, broker: BrokerId) {
-        self.lose_locks(|lock| lock.broker == broker);
-        for acknowledgement in self.session(broker).close(now) {
-            self.on_acknowledgement_failed(broker, &acknowledgement);
+        // The broker may have released these records already, so they must not start.
+        self.return_queued_records(now);
+        for partition in self.partitions_routed_to(broker) {
+            self.on_partition_failed(now, broker, partition);
         }
 
         let failures = self.session(broker).failures.saturating_add(1);
         let retry_at = now + RETRY_BACKOFF.pause(failures, &mut self.jitter);
         let session = self.session(broker);
+        session.close(now);
         (session.failures, session.retry_at) = (failures, retry_at);
+
+        // The routes of the acknowledgements that were in flight may have moved since.
+        for pending in std::mem::take(&mut session.unsent) {
+            match self.routes.get(&pending.partition) {
+                Some(route) => self.session(route.broker).acknowledge(pending),
+                None => self.on_acknowledgement_failed(&pending),
+            }
+        }
     }
 
     pub(super) fn on_job_ended(&mut self, now: Instant, id: JobId, report: JobReport) {
@@ -307,7 +326,7 @@ impl Scheduler {
         if let Some(error) = error
             && let Some(lock) = job.locks[done]
         {
-            self.on_attempt_failed(now, lock, &job.records[done], error);
+            self.on_attempt_failed(lock, &job.records[done].0, error);
         }
     }
 
@@ -351,7 +370,7 @@ impl Scheduler {
         for lock in locks {
             if polled_at.is_some() && records.len() == 1 {
                 let why = format!("the handler blocked its thread for {:?}", self.limits.attempt_timeout);
-                self.on_attempt_failed(now, lock, &records[0], HandlerError::retry(why));
+                self.on_attempt_failed(lock, &records[0].0, HandlerError::retry(why));
             } else {
                 self.acknowledge(lock, Decision::Return);
             }
@@ -361,7 +380,7 @@ impl Scheduler {
     /// Returns everything that is due, and when to call again although nothing has happened.
     pub(super) fn take_actions(&mut self, now: Instant) -> (Vec<Action>, Option<Instant>) {
         let is_stopping = self.phase != Phase::Running;
-        self.end_back_offs(now, is_stopping);
+        self.expire_routes(now);
         self.start_jobs(now);
         if is_stopping
             || self.is_paused
@@ -383,68 +402,72 @@ impl Scheduler {
         let of_session = |session: &Session| {
             let response = session.awaits_response().then(|| session.active_at + self.limits.request_timeout);
             let opening = (session.state == SessionState::Closed).then_some(session.retry_at);
-            [response, opening, session.renew_at]
+            let (renewal, repeat) = if session.state == SessionState::Open {
+                (session.renew_at, session.repeat_at)
+            } else {
+                (None, None)
+            };
+            [response, opening, renewal, repeat]
         };
         let shutdown = match self.phase {
             Phase::Draining { deadline } | Phase::Confirming { deadline } => Some(deadline),
             Phase::Running | Phase::Cancelling | Phase::Ended => None,
         };
         let queue = self.queue.front().map(|first| first.fetched_at + QUEUE_TIME_MAX);
-        let backoff = self.backing_off.first_key_value().map(|((due, _), _)| *due);
-        self.sessions.values().flat_map(of_session).chain([shutdown, queue, backoff]).flatten()
+        let route = self.route_deadlines().map(|(_, deadline)| deadline).min();
+        self.sessions.values().flat_map(of_session).chain([shutdown, queue, route]).flatten()
     }
 
-    fn add_records(&mut self, now: Instant, broker: BrokerId, acquired: AcquiredPartition) {
-        let AcquiredPartition { id: partition, offsets, records, gaps, unreadable } = acquired;
-        // If the member has one of these records already, its earlier lock has ended.
-        self.lose_locks(|lock| lock.partition == partition && contains(&offsets, lock.offset));
+    fn add_records(&mut self, now: Instant, broker: BrokerId, mut acquired: AcquiredPartition) {
+        let partition = acquired.id;
+        let records = std::mem::take(&mut acquired.records);
+        self.confirm_route(now, partition, broker);
+        let adopted = self.adopted_offsets(&acquired);
+        // If the member has one of the other records already, its earlier lock has ended.
+        self.lose_locks(|lock| {
+            lock.partition == partition
+                && acquired.delivery_of(lock.offset).is_some()
+                && !adopted.contains(&lock.offset)
+        });
 
-        for offsets in gaps {
-            self.session(broker).acknowledge(partition, offsets, Decision::Gap);
+        let delivery_of =
+            |offset| acquired.delivery_of(offset).expect("the decoder lists only acquired offsets");
+        let gaps = acquired.gaps.iter().map(|offsets| (offsets, Decision::Gap));
+        let unreadable = acquired
+            .unreadable
+            .iter()
+            .map(|(offsets, error)| (offsets, Decision::Reject(letter_text(&error.to_string()))));
+        for (offsets, decision) in gaps.chain(unreadable) {
+            let delivery = delivery_of(offsets.start);
+            self.session(broker).acknowledge(Acknowledgement {
+                partition,
+                offsets: offsets.clone(),
+                delivery,
+                decision,
+            });
         }
-        for (offsets, _) in unreadable {
-            self.session(broker).acknowledge(partition, offsets, Decision::Reject);
-        }
-        for delivery in records {
+
+        for attempt in records.into_iter().filter(|(record, _)| !adopted.contains(&record.offset)) {
+            let offset = attempt.0.offset;
             let lock =
-                Lock { broker, partition, offset: delivery.0.offset, bytes: record_bytes(&delivery.0) };
+                Lock { partition, offset, delivery: delivery_of(offset), bytes: record_bytes(&attempt.0) };
             self.counts.records += 1;
             self.counts.bytes += lock.bytes;
             self.queued_bytes += lock.bytes;
-            self.queue.push_back(QueuedRecord { lock, delivery, fetched_at: now });
-        }
-    }
-
-    fn end_back_offs(&mut self, now: Instant, is_stopping: bool) {
-        while let Some(first) = self.backing_off.first_entry()
-            && (is_stopping || first.key().0 <= now)
-        {
-            match first.remove() {
-                FailedRecord { lock, last_attempt: Some(delivery) } => {
-                    self.last_attempts.push_back((lock, delivery))
-                }
-                FailedRecord { lock, last_attempt: None } => self.acknowledge(lock, Decision::Retry),
-            }
-        }
-        if is_stopping || self.is_paused {
-            for (lock, _) in std::mem::take(&mut self.last_attempts) {
-                self.acknowledge(lock, Decision::Retry);
-            }
+            self.queue.push_back(QueuedRecord { lock, delivery: attempt, fetched_at: now });
         }
     }
 
     fn start_jobs(&mut self, now: Instant) {
-        while self.phase == Phase::Running && !self.is_paused && self.jobs.len() < self.limits.workers {
-            let (locks, records): (Vec<_>, Vec<_>) = match self.last_attempts.pop_front() {
-                Some((lock, delivery)) => (vec![Some(lock)], vec![delivery]),
-                None if self.queue.is_empty() => return,
-                None => {
-                    let count = self.job_records.min(self.queue.len());
-                    self.queued_bytes -=
-                        self.queue.range(..count).map(|queued| queued.lock.bytes).sum::<usize>();
-                    self.queue.drain(..count).map(|queued| (Some(queued.lock), queued.delivery)).unzip()
-                }
-            };
+        while self.phase == Phase::Running
+            && !self.is_paused
+            && self.jobs.len() < self.limits.workers
+            && !self.queue.is_empty()
+        {
+            let count = self.job_records.min(self.queue.len());
+            self.queued_bytes -= self.queue.range(..count).map(|queued| queued.lock.bytes).sum::<usize>();
+            let (locks, records): (Vec<_>, Vec<_>) =
+                self.queue.drain(..count).map(|queued| (Some(queued.lock), queued.delivery)).unzip();
             self.records_in_jobs += locks.len();
 
             let (id, records) = (JobId(self.next_job), Arc::new(records));
@@ -489,54 +512,53 @@ impl Scheduler {
         job
     }
 
-    fn on_attempt_failed(
-        &mut self,
-        now: Instant,
-        lock: Lock,
-        (record, deliveries): &(ConsumedRecord, u32),
-        error: HandlerError,
-    ) {
+    fn on_attempt_failed(&mut self, lock: Lock, record: &ConsumedRecord, error: HandlerError) {
+        let attempt = lock.delivery.attempt();
         let decision = match error.next_step {
-            NextStep::Return => return self.acknowledge(lock, Decision::Return),
-            NextStep::DeadLetter => Decision::Reject,
-            _ if *deliveries >= self.settings.delivery_limit => Decision::GiveUp,
-            NextStep::RetryAfter(pause) => {
-                return self.back_off(now + bounded(pause), lock, record, *deliveries);
-            }
-            NextStep::Retry => {
-                let pause = self.limits.backoff.pause(*deliveries, &mut self.jitter);
-                return self.back_off(now + pause, lock, record, *deliveries);
-            }
+            NextStep::Return => Decision::Return,
+            NextStep::DeadLetter => Decision::Reject(letter_text(error.message())),
+            _ if attempt >= self.settings.delivery_limit => Decision::GiveUp(letter_text(error.message())),
+            NextStep::RetryAfter(pause) => Decision::Retry(bounded(pause)),
+            NextStep::Retry => Decision::Retry(self.pause_after(attempt)),
         };
-        let has_dead_letter = self.settings.has_dead_letter_topic;
-        self.actions.push(Action::ReportDead { record: record.position(), error, has_dead_letter });
+
+        match decision {
+            Decision::Retry(_) => self.counts.retried += 1,
+            Decision::Reject(_) | Decision::GiveUp(_) => {
+                let has_dead_letter = self.settings.has_dead_letter_topic;
+                self.actions.push(Action::ReportDead { record: record.position(), error, has_dead_letter });
+            }
+            _ => {}
+        }
         self.acknowledge(lock, decision);
     }
 
-    fn back_off(&mut self, until: Instant, lock: Lock, record: &ConsumedRecord, deliveries: u32) {
-        // A second delivery is never withheld, so another member can have it.
-        let is_next_last = deliveries > 1 && deliveries + 1 == self.settings.delivery_limit;
-        let last_attempt = is_next_last.then(|| (record.clone(), deliveries + 1));
-        self.counts.retried += 1;
-        self.backing_off.insert((until, self.counts.retried), FailedRecord { lock, last_attempt });
+    fn pause_after(&mut self, failures: u32) -> Duration {
+        if let Some(backoff) = self.limits.backoff {
+            return backoff.pause(failures, &mut self.jitter);
+        }
+        let full = DEFAULT_PAUSES[(failures as usize).clamp(1, DEFAULT_PAUSES.len()) - 1];
+        full.mul_f64(1.0 - DEFAULT_JITTER * self.jitter.fraction())
     }
 
     /// Ends the member's hold on a record.
     fn acknowledge(&mut self, lock: Lock, decision: Decision) {
         self.counts.records -= 1;
         self.counts.bytes -= lock.bytes;
-        self.session(lock.broker).acknowledge(lock.partition, lock.offsets(), decision);
+        self.session(self.routes[&lock.partition].broker).acknowledge(lock.decide(decision));
     }
 
-    fn on_acknowledgement_failed(&mut self, broker: BrokerId, failed: &Acknowledgement) {
+    fn on_acknowledgement_failed(&mut self, failed: &Acknowledgement) {
         match failed.decision {
             Decision::Renew => self.lose_locks(|lock| {
-                (lock.broker, lock.partition) == (broker, failed.partition)
+                (lock.partition, lock.delivery) == (failed.partition, failed.delivery)
                     && failed.offsets.contains(&lock.offset)
             }),
-            Decision::Accept | Decision::Reject | Decision::GiveUp => self.counts.lost += failed.records(),
+            Decision::Accept | Decision::Reject(_) | Decision::GiveUp(_) => {
+                self.counts.lost += failed.records()
+            }
             // These records are available again anyway.
-            Decision::Retry | Decision::Return | Decision::Gap => {}
+            Decision::Retry(_) | Decision::Return | Decision::Gap => {}
         }
     }
 
@@ -545,12 +567,6 @@ impl Scheduler {
         let mut lost: Vec<_> = self.queue.iter().map(|queued| queued.lock).filter(&is_lost).collect();
         self.queue.retain(|queued| !is_lost(&queued.lock));
         self.queued_bytes -= lost.iter().map(|lock| lock.bytes).sum::<usize>();
-
-        lost.extend(
-            self.backing_off.extract_if(.., |_, failed| is_lost(&failed.lock)).map(|(_, failed)| failed.lock),
-        );
-        lost.extend(self.last_attempts.iter().map(|(lock, _)| *lock).filter(&is_lost));
-        self.last_attempts.retain(|(lock, _)| !is_lost(lock));
 
         for (id, job) in &mut self.jobs {
             let before = lost.len();
@@ -568,21 +584,16 @@ impl Scheduler {
     fn locks_at(&self, broker: BrokerId) -> impl Iterator<Item = &Lock> {
         let queued = self.queue.iter().map(|queued| &queued.lock);
         let running = self.jobs.values().flat_map(|job| job.locks.iter().flatten());
-        let failed = self
-            .backing_off
-            .values()
-            .map(|failed| &failed.lock)
-            .chain(self.last_attempts.iter().map(|(lock, _)| lock));
-        queued.chain(running).chain(failed).filter(move |lock| lock.broker == broker)
+        queued.chain(running).filter(move |lock| self.routes[&lock.partition].broker == broker)
     }
 
     /// Opens, renews or closes a session, and sends its requests. `fetch` has the records and the wait of a fetch to start.
     fn serve_session(&mut self, now: Instant, broker: BrokerId, fetch: Option<(usize, Duration)>) {
         let session = &self.sessions[&broker];
-        let is_idle =
-            session.partition_count() == 0 && session.unsent.is_empty() && session.unconfirmed.is_empty();
+        let is_idle = session.partition_count() == 0 && session.pending().next().is_none();
         if is_idle && session.requested == 0 && self.locks_at(broker).next().is_none() {
             self.sessions.remove(&broker);
+            self.routes.retain(|_, route| route.broker != broker);
             return self.actions.push(Action::Close(broker));
         }
         if session.awaits_response() && now >= session.active_at + self.limits.request_timeout {
@@ -594,7 +605,7 @@ impl Scheduler {
             return self.actions.push(Action::Open(broker));
         }
 
-        let is_renewing = session.renew_at.is_some_and(|at| at <= now);
+        let is_renewing = session.state == SessionState::Open && session.renew_at.is_some_and(|at| at <= now);
         if is_renewing {
             self.renew_locks(now, broker);
         }
@@ -626,9 +637,7 @@ impl Scheduler {
         let session = self.session(broker);
         session.renew_at = renew_at;
         if can_renew {
-            locks
-                .into_iter()
-                .for_each(|lock| session.acknowledge(lock.partition, lock.offsets(), Decision::Renew));
+            locks.into_iter().for_each(|lock| session.acknowledge(lock.decide(Decision::Renew)));
         }
     }
 
@@ -644,12 +653,9 @@ impl Scheduler {
         if let Phase::Confirming { deadline } = self.phase
             && (self.sessions.is_empty() || deadline <= now)
         {
-            self.sessions
-                .keys()
-                .copied()
-                .collect::<Vec<_>>()
-                .into_iter()
-                .for_each(|broker| self.on_session_failed(now, broker));
+            for pending in Vec::from_iter(self.sessions.values().flat_map(Session::pending).cloned()) {
+                self.on_acknowledgement_failed(&pending);
+            }
             self.phase = Phase::Ended;
         }
     }
@@ -669,14 +675,15 @@ impl Scheduler {
 }
 
 impl Lock {
-    fn offsets(&self) -> Range<Offset> {
-        self.offset..Offset(self.offset.0 + 1)
+    fn decide(&self, decision: Decision) -> Acknowledgement {
+        let offsets = self.offset..Offset(self.offset.0 + 1);
+        Acknowledgement { partition: self.partition, offsets, delivery: self.delivery, decision }
     }
 }
 
-/// Returns whether one of these ascending ranges has the offset.
-fn contains(ranges: &[Range<Offset>], offset: Offset) -> bool {
-    ranges.get(ranges.partition_point(|range| range.end <= offset)).is_some_and(|range| range.start <= offset)
+/// Returns as much of an error as a dead letter has.
+fn letter_text(error: &str) -> Arc<str> {
+    error[..error.floor_char_boundary(ERROR_BYTES_MAX)].into()
 }
 
 #[cfg(test)]

@@ -1,6 +1,8 @@
 use proptest::prelude::*;
 use quire_protocol::rpc::control::share_acknowledgement::Kind;
 
+use quire_protocol::{CollectBTree, LeaderEpoch};
+
 use super::*;
 use crate::fixtures::{test_partition, test_record};
 
@@ -9,6 +11,7 @@ const SETTINGS: ShareSettings = ShareSettings {
     lock_duration_ms: 30_000,
     delivery_limit: 5,
     can_renew: true,
+    can_postpone: true,
     has_dead_letter_topic: true,
 };
 
@@ -27,6 +30,10 @@ struct Fixture {
     next_offset: u64,
     /// The delivery count of fetched records.
     deliveries: u32,
+    lost: u32,
+    leader_epoch: u32,
+    /// The pause of every release that was sent, in milliseconds.
+    pauses: Vec<u32>,
     /// When the jobs began to run.
     polled_at: Option<Instant>,
 }
@@ -35,7 +42,7 @@ impl Fixture {
     fn new(workers: usize, brokers: u32) -> Fixture {
         let limits = Limits {
             workers,
-            backoff: Backoff { first: SECOND, longest: SECOND },
+            backoff: None,
             attempt_timeout: 100 * SECOND,
             drain_timeout: 25 * SECOND,
             request_timeout: 3600 * SECOND,
@@ -56,6 +63,9 @@ impl Fixture {
             cancelled: BTreeSet::new(),
             next_offset: 0,
             deliveries: 1,
+            lost: 0,
+            leader_epoch: 0,
+            pauses: Vec::new(),
             polled_at: Some(now),
         };
         fixture.pass(Duration::ZERO);
@@ -82,6 +92,7 @@ impl Fixture {
             Action::Open(broker) => self.scheduler.on_opened(self.now, broker, SETTINGS),
             Action::Send(BrokerId(broker), request) => {
                 for sent in &request.acknowledgements {
+                    self.pauses.extend((sent.kind() == Kind::Release).then_some(sent.pause_ms));
                     self.acknowledged
                         .extend((sent.first..sent.end).map(|offset| (sent.partition, offset, sent.kind())));
                 }
@@ -108,9 +119,14 @@ impl Fixture {
         let Some((requested, _)) = self.fetches.remove(&broker) else { return };
         let offsets = self.next_offset..self.next_offset + u64::from(records.min(requested));
         self.next_offset = offsets.end;
+        let delivery = Delivery {
+            number: self.deliveries,
+            lost: self.lost,
+            leader_epoch: LeaderEpoch(self.leader_epoch),
+        };
         let acquired = AcquiredPartition {
             id: test_partition(broker),
-            offsets: vec![Offset(offsets.start)..Offset(offsets.end)],
+            offsets: vec![(Offset(offsets.start)..Offset(offsets.end), delivery)],
             records: offsets.clone().map(|offset| (test_record(broker, offset), self.deliveries)).collect(),
             gaps: Vec::new(),
             unreadable: Vec::new(),
@@ -121,8 +137,13 @@ impl Fixture {
     }
 
     fn confirm(&mut self, broker: u32, succeeds: bool) {
+        self.answer(broker, (!succeeds).then_some(false));
+    }
+
+    /// Answers the broker's acknowledgements. A failure says whether they can be repeated.
+    fn answer(&mut self, broker: u32, failure: Option<bool>) {
         while let Some(count) = self.unconfirmed.entry(broker).or_default().pop_front() {
-            let failed = if succeeds { BTreeSet::new() } else { (0..count).collect() };
+            let failed = (0..count).filter_map(|index| Some((index, failure?))).collect_map();
             self.scheduler.on_acknowledged(self.now, BrokerId(broker), &failed);
         }
         self.pass(Duration::ZERO);
@@ -214,16 +235,73 @@ fn blocked_job_loses_its_record_but_keeps_its_worker() {
 }
 
 #[test]
-fn last_attempt_runs_under_the_previous_lock() {
-    let mut fixture = Fixture::new(2, 1);
-    fixture.deliveries = SETTINGS.delivery_limit - 1;
-    fixture.respond(0, 1);
-    fixture.end_job(Some(HandlerError::retry("again")));
-    fixture.pass(SECOND);
-    assert_eq!((fixture.running[0].1[0].1, fixture.take_kinds()), (SETTINGS.delivery_limit, vec![]));
+fn default_attempts_outlast_four_minutes_and_lost_deliveries_are_no_attempts() {
+    let mut fixture = Fixture::new(1, 1);
+    fixture.lost = 2;
+    for attempt in 1..=SETTINGS.delivery_limit {
+        fixture.deliveries = fixture.lost + attempt;
+        fixture.respond(0, 1);
+        fixture.end_job(Some(HandlerError::retry("again")));
+        assert_eq!(fixture.scheduler.counts().records, 0, "the broker keeps the record during its pause");
+    }
+    assert_eq!(
+        fixture.take_kinds(),
+        [Kind::Release, Kind::Release, Kind::Release, Kind::Release, Kind::GiveUp]
+    );
+    assert!(
+        fixture.pauses[0] <= 2000 && fixture.pauses.iter().sum::<u32>() >= 240_000,
+        "{:?}",
+        fixture.pauses
+    );
+}
 
-    fixture.end_job(Some(HandlerError::retry("again")));
-    assert_eq!(fixture.take_kinds(), [Kind::GiveUp]);
+#[test]
+fn handler_outlasts_a_change_of_leader_and_its_result_goes_to_the_next() {
+    let mut fixture = Fixture::new(2, 1);
+    fixture.respond(0, 2);
+    fixture.end_job(None);
+    fixture.fail(0);
+    fixture.take_kinds();
+
+    let leaders = BTreeMap::from([(BrokerId(1), [test_partition(0)].into())]);
+    fixture.scheduler.follow_leaders(fixture.now, &leaders);
+    fixture.scheduler.set_partitions(fixture.now, leaders);
+    fixture.pass(Duration::ZERO);
+    // The next leader is still loading the partition at first.
+    for failure in [Some(true), None] {
+        assert_eq!(std::mem::take(&mut fixture.acknowledged), [(0, 0, Kind::Accept), (0, 1, Kind::Renew)]);
+        fixture.answer(1, failure);
+        fixture.pass(SECOND);
+    }
+
+    fixture.end_job(None);
+    fixture.confirm(1, true);
+    let counts = fixture.scheduler.counts();
+    assert_eq!((counts.processed, counts.lost, fixture.cancelled.len()), (2, 0, 0));
+}
+
+#[test]
+fn record_that_the_next_leader_delivers_to_its_holder_does_not_start_again() {
+    for (leader_epoch, jobs, cancelled) in [(1, 1, 0), (0, 2, 1)] {
+        let mut fixture = Fixture::new(2, 1);
+        fixture.respond(0, 1);
+        (fixture.next_offset, fixture.leader_epoch) = (0, leader_epoch);
+        fixture.respond(0, 1);
+        assert_eq!((fixture.running.len(), fixture.cancelled.len()), (jobs, cancelled));
+    }
+}
+
+#[test]
+fn handler_is_cancelled_once_no_leader_has_confirmed_its_lock_for_its_duration() {
+    let mut fixture = Fixture::new(1, 1);
+    fixture.respond(0, 1);
+    fixture.fail(0);
+    for _ in 0..30 {
+        assert!(fixture.cancelled.is_empty());
+        fixture.answer(0, Some(true));
+        fixture.pass(SECOND);
+    }
+    assert_eq!((fixture.cancelled.len(), fixture.scheduler.counts().lost), (1, 1));
 }
 
 #[test]
@@ -245,7 +323,7 @@ proptest! {
     /// Each step is a kind of event, a broker, and a number.
     #[test]
     fn every_record_ends_at_most_once_and_a_shutdown_ends_all(
-        workers in 1usize..5, steps in proptest::collection::vec((0..12u8, 0..3u32, 0..20u32), 0..200),
+        workers in 1usize..5, steps in proptest::collection::vec((0..14u8, 0..3u32, 0..20u32), 0..200),
     ) {
         let mut fixture = Fixture::new(workers, 3);
         for (kind, broker, number) in steps {
@@ -259,6 +337,8 @@ proptest! {
                 7 | 8 => fixture.confirm(broker, number > 0),
                 9 if number < 5 => fixture.fail(broker),
                 10 => fixture.scheduler.set_paused(number < 5),
+                11 => fixture.answer(broker, Some(true)),
+                12 => fixture.scheduler.follow_leaders(fixture.now, &[(BrokerId(broker), [test_partition(number % 3)].into())].into()),
                 _ => fixture.pass(Duration::from_millis(number.pow(3).into())),
             }
             fixture.pass(Duration::ZERO);
@@ -268,16 +348,22 @@ proptest! {
         fixture.scheduler.start_shutdown(fixture.now);
         fixture.pass(Duration::ZERO);
         (0..fixture.running.len()).for_each(|_| fixture.end_job(None));
-        for broker in 0..3 {
-            fixture.respond(broker, 1);
-            (0..2).for_each(|_| fixture.confirm(broker, true));
+        for _ in 0..3 {
+            for broker in 0..3 {
+                fixture.respond(broker, 1);
+                fixture.confirm(broker, true);
+            }
+            fixture.pass(SECOND);
         }
         let counts = fixture.scheduler.counts();
         prop_assert!(fixture.scheduler.has_ended());
         prop_assert_eq!((counts.records, counts.bytes, fixture.scheduler.queued_bytes), (0, 0, 0));
 
         fixture.acknowledged.retain(|(_, _, kind)| *kind != Kind::Renew);
-        let ended: BTreeSet<_> = fixture.acknowledged.iter().map(|(_, offset, _)| *offset).collect();
-        prop_assert_eq!(ended.len(), fixture.acknowledged.len());
+        // A decision can be repeated, but a record never gets two different ones.
+        let decided: BTreeSet<_> = fixture.acknowledged.iter().map(|(_, offset, kind)| (*offset, *kind)).collect();
+        let ended: BTreeSet<_> = decided.iter().map(|(offset, _)| *offset).collect();
+        prop_assert_eq!(ended.len(), decided.len());
+        prop_assert!(counts.processed <= decided.iter().filter(|(_, kind)| *kind == Kind::Accept).count() as u64);
     }
 }

@@ -142,7 +142,9 @@ async fn read_group(
         it.name == OFFSET_RESET && wanted.config.get(OFFSET_RESET).is_some_and(|value| *value != it.value)
     });
     let late_offset_reset = if changes_start { warn_of_late_offset_reset(client, name).await } else { None };
-    let overrides = settings.into_iter().filter(|it| it.is_set).map(|it| (it.name, it.value)).collect_map();
+    // The settings that a group got at its creation are its defaults, so pruning must leave them.
+    let chosen = settings.into_iter().filter(|it| it.is_set && !it.is_automatic);
+    let overrides = chosen.map(|it| (it.name, it.value)).collect_map();
     Ok((name.to_owned(), GroupState { overrides, late_offset_reset }))
 }
 

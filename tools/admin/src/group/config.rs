@@ -68,6 +68,7 @@ pub(super) async fn run(client: &Client, args: &ConfigArgs) -> Result<(), Failur
     for setting in settings {
         let note = match (setting.is_set, setting.has_effect) {
             (_, false) => "has no effect",
+            (true, true) if setting.is_automatic => "set when the group was created",
             (true, true) => "set for this group",
             (false, true) => "",
         };

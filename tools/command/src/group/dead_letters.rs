@@ -1,6 +1,6 @@
 //! Checks a share group's dead-letter topic before a record needs it.
 
-use quire_client::{Admin, ErrorCode};
+use quire_client::Admin;
 use quire_protocol::dead_letter::{TOPIC_PREFIX, TOPIC_SETTING};
 use quire_protocol::topic_config::archive::is_on;
 
@@ -14,17 +14,14 @@ pub async fn check(admin: &Admin, snapshot: &mut Snapshot) {
     }
 }
 
-/// Returns why a topic takes no dead letters, with the remedy. Of a topic that cannot be described, only the name is checked.
+/// Returns why a topic takes no dead letters, with the remedy. The brokers create a missing topic.
 pub async fn find_problem(admin: &Admin, topic: &str) -> Option<Finding> {
-    let command = |verb: &str| advice!("topic {} {} --config {}=true", verb, topic, TOPIC_SETTING);
     let (cause, todo) = if topic.starts_with(TOPIC_PREFIX) {
         match admin.describe_topic_metadata(topic).await {
-            Ok(found) if !is_on(&found.config, TOPIC_SETTING) => {
-                ("does not allow dead letters", command("alter"))
-            }
-            Err(error) if error.code() == Some(ErrorCode::UnknownTopic) => {
-                ("does not exist", command("create"))
-            }
+            Ok(found) if !is_on(&found.config, TOPIC_SETTING) => (
+                "does not allow dead letters",
+                advice!("topic alter {} --config {}=true", topic, TOPIC_SETTING),
+            ),
             _ => return None,
         }
     } else {

@@ -15,13 +15,16 @@ use super::{Broker, Image};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct Level(pub u32);
 
-/// A stored or replicated form above [`Level::FLOOR`], which the previous release does not understand. This version has none.
+/// A stored or replicated form above [`Level::FLOOR`], which the previous release does not understand.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Feature {}
+pub enum Feature {
+    /// Dead-letter topics that list their origins. Older brokers would show the letters to users who may not read an origin.
+    DeadLetterOrigins,
+}
 
 impl Level {
     /// The level of this version.
-    pub const CURRENT: Level = Level(6);
+    pub const CURRENT: Level = Level(7);
     /// The level of the previous release. Brokers below it cannot belong to the cluster.
     pub const FLOOR: Level = Level(6);
 }
@@ -35,7 +38,9 @@ impl fmt::Display for Level {
 impl Feature {
     /// Returns the lowest level that has this feature.
     pub fn level(self) -> Level {
-        match self {}
+        match self {
+            Feature::DeadLetterOrigins => Level(7),
+        }
     }
 }
 

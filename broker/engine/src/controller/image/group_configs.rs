@@ -1,10 +1,11 @@
-//! The stored settings of groups, and their changes. As in Kafka, deleting a group leaves its settings.
+//! The stored settings of groups, and their changes. As in Kafka, deleting a group leaves the settings that users gave it.
 //!
 //! Notes about users are stored among a group's overrides, under names that are not settings.
 
 use std::sync::Arc;
 
 use quire_protocol::acl::Operation;
+use quire_protocol::topic_config::values::items;
 
 use super::Image;
 use super::acls::{Requester, Resource};
@@ -17,6 +18,8 @@ pub(crate) const COPY_USER: &str = "quire.copy.user";
 pub(crate) const COPY_HOST: &str = "quire.copy.host";
 /// The note that all settings are those of a mirror's source. Setting one here removes it.
 pub(crate) const MIRRORED: &str = "quire.mirrored";
+/// The note with the names of the settings that the group got when it was created, and that no user has changed since.
+pub(crate) const AUTOMATIC: &str = "quire.automatic";
 
 /// A group's overrides, which are never empty, and the same values parsed.
 #[derive(Debug, PartialEq, Eq)]
@@ -42,6 +45,14 @@ impl Image {
         self.group_configs.iter().map(|(group, stored)| (&**group, &stored.overrides))
     }
 
+    /// Returns the names of the settings that the group got when it was created, and that no user has changed since.
+    pub fn automatic_settings(&self, group: &str) -> impl Iterator<Item = &str> {
+        let overrides = self.group_overrides(group);
+        // The previous release keeps the note when it removes a setting.
+        items(overrides.get(AUTOMATIC).map_or("", String::as_str))
+            .filter(|name| overrides.contains_key(*name))
+    }
+
     /// Returns the user that had the group's records copied into dead letters.
     pub fn copy_user(&self, group: &str) -> Option<&str> {
         self.group_overrides(group).get(COPY_USER).map(String::as_str)
@@ -55,8 +66,11 @@ impl Image {
         (!found.is_allowed()).then_some(requester.principal)
     }
 
-    /// Returns the user that had the group's records copied into dead letters, with the address of that request.
+    /// Returns the user on whose permissions the copies in the group's dead letters depend, with the address of that user's request.
     pub fn copy_requester(&self, group: &str) -> Option<Requester<'_>> {
+        if self.has_guarded_letters(group) {
+            return None;
+        }
         let overrides = self.group_overrides(group);
         let host = overrides.get(COPY_HOST).and_then(|host| host.parse().ok());
         Some(Requester { principal: overrides.get(COPY_USER)?, host })
@@ -85,5 +99,5 @@ impl Image {
 }
 
 pub(crate) fn is_note(name: &str) -> bool {
-    [OWNER, COPY_USER, COPY_HOST, MIRRORED].contains(&name)
+    [OWNER, COPY_USER, COPY_HOST, MIRRORED, AUTOMATIC].contains(&name)
 }

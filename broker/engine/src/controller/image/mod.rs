@@ -5,6 +5,7 @@
 pub mod acls;
 pub(super) mod apply;
 pub mod archive;
+mod dead_letters;
 pub mod events;
 pub(super) mod features;
 pub(super) mod group_configs;

@@ -3,6 +3,7 @@
 //! [`soft_deletion`] keeps deleted topics for a while, [`deleted_replicas`] keeps their replicas, and [`undeletion`] brings them back.
 //! `protection` refuses to delete the records of protected topics, and [`restore`] takes topics from the archive.
 
+pub(super) mod dead_letters;
 pub mod deleted_replicas;
 mod protection;
 pub mod restore;

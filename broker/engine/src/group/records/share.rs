@@ -1,10 +1,10 @@
 //! The value of a share partition, and its note.
 //!
 //! ```text
-//! note | initial offset | given up, and when the last was |
-//!      | optional u64   | optional u64 and i64            |
+//! note | initial offset | given up, and when the last was | details of the state's runs |
+//!      | optional u64   | optional u64 and i64            | the rest                    |
 //! ```
-//! A release without this note drops it when it writes the value.
+//! A release drops the parts of the note that it does not know when it writes the value.
 
 pub use quire_protocol::cut::GivenUp;
 use quire_protocol::{LeaderEpoch, Offset, Timestamp};
@@ -25,7 +25,7 @@ pub struct ShareRecord {
     pub token: Option<ShareToken>,
     /// The number of the latest write with this token; 0 before the first.
     pub sequence: u64,
-    /// When `state` was written.
+    /// When the start offset or the runs last changed. The state's waits count from this time.
     pub written_at: Timestamp,
     /// The leader epoch of the log that `state` refers to; `None` until the first load if that is not known.
     pub written_in: Option<LeaderEpoch>,
@@ -63,9 +63,10 @@ pub(super) fn decode(fields: &mut FieldReader<'_>) -> Result<ShareRecord, Decode
 
 pub(super) fn encode_note(share: &ShareRecord) -> Vec<u8> {
     let mut out = Writer(Vec::new());
-    if share.initial.is_some() || share.given_up.is_some() {
+    if share.initial.is_some() || share.given_up.is_some() || !share.state.details.is_empty() {
         out.put_option(share.initial, |out, offset| out.put_bytes(&offset.0.to_le_bytes()));
         out.put_option(share.given_up, |out, it| out.put_bytes(&it.records.to_le_bytes()).put_i64(it.at.0));
+        out.put_bytes(&share.state.encode_details());
     }
     out.0
 }
@@ -79,5 +80,6 @@ pub(super) fn apply_note(share: &mut ShareRecord, note: &[u8]) {
     if let (Ok(initial), Ok(given_up)) = (initial, given_up) {
         share.initial = initial.map(Offset);
         share.given_up = given_up;
+        share.state.decode_details(fields.rest);
     }
 }

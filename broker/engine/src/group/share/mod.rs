@@ -11,6 +11,7 @@ pub(super) mod request;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use quire_protocol::{
     CollectBTree, LeaderEpoch, Offset, Timestamp, TopicId, TopicPartition, group_name, limits,
@@ -25,7 +26,7 @@ use super::state::RECORD_OVERHEAD_BYTES;
 use super::{CoordinatorError, GroupUpdate, Groups, Request, Response};
 use crate::Random;
 use crate::mutant::{self, Mutant};
-use crate::share::{ShareState, StateRun};
+use crate::share::{RunDetails, ShareState, StateRun};
 use request::{ShareRequest, ShareResponse};
 
 /// Each state counts with at least 16 runs, so that ordinary acknowledgements succeed while the quota is exhausted.
@@ -49,6 +50,7 @@ impl Groups {
             ShareRequest::Check { partition, token, .. } => change
                 .share_with_token(partition, token)
                 .map_or(ShareResponse::Fenced, |_| ShareResponse::Done),
+            ShareRequest::Start { starts, epochs, .. } => change.start_shares(starts, &epochs)?,
             ShareRequest::Offsets { .. } => {
                 ShareResponse::Offsets(Vec::from_iter(change.state().shares.clone()))
             }
@@ -76,7 +78,10 @@ impl Groups {
         let is_share = match request {
             Request::Heartbeat(heartbeat) => heartbeat.kind == MemberKind::Share,
             Request::Share(
-                ShareRequest::Load { .. } | ShareRequest::Reset { .. } | ShareRequest::DeleteOffsets { .. },
+                ShareRequest::Load { .. }
+                | ShareRequest::Start { .. }
+                | ShareRequest::Reset { .. }
+                | ShareRequest::DeleteOffsets { .. },
             ) => true,
             // The source no longer has a group that it has deleted, so a removal cannot name the type.
             Request::CopyOffsets(copy) if copy.offsets.iter().all(|(_, offset)| offset.is_none()) => {
@@ -179,7 +184,10 @@ impl GroupUpdate<'_> {
                 }
             }
         };
-        let (state, written_in) = (known.state.clone(), known.written_in);
+        let (mut state, written_in) = (known.state.clone(), known.written_in);
+        let age = known.age(self.now);
+        state.change_waits(|wait| wait.saturating_sub(age));
+
         // A start offset without an epoch refers to the log of the first leader that loads it.
         let record = ShareRecord {
             leader_epoch,
@@ -192,24 +200,57 @@ impl GroupUpdate<'_> {
         Ok(ShareResponse::Loaded { state, written_in, token })
     }
 
+    /// A partition beyond the limits gets no start offset here. Its load reports the limit.
+    fn start_shares(
+        &mut self,
+        starts: Vec<(TopicPartition, Offset)>,
+        epochs: &BTreeMap<TopicPartition, LeaderEpoch>,
+    ) -> Result<ShareResponse> {
+        self.groups.existing_group(&self.id)?;
+        starts.iter().try_for_each(|(_, start)| check_start(*start))?;
+        for (partition, start) in starts {
+            let is_new = !self.state().shares.contains_key(&partition)
+                && self.state().native().subscribed.contains(partition.topic)
+                && self.groups.topics.has_partition(partition);
+            if is_new && self.check_new_share().is_ok() {
+                let written_in = epochs.get(&partition).copied();
+                let record = ShareRecord {
+                    written_in,
+                    initial: Some(start),
+                    ..ShareRecord::starting_at(start, self.now)
+                };
+                self.put_share(partition, Some(record));
+            }
+        }
+        Ok(ShareResponse::Done)
+    }
+
     fn write_share(
         &mut self,
         partition: TopicPartition,
         token: ShareToken,
         sequence: u64,
-        state: ShareState,
+        mut state: ShareState,
         given_up: u64,
     ) -> Result<ShareResponse> {
         let Some(known) = self.share_with_token(partition, token) else { return Ok(ShareResponse::Fenced) };
+        let has_same_runs = (state.start, &state.runs) == (known.state.start, &known.state.runs);
         if sequence <= known.sequence {
-            return Ok(if state == known.state { ShareResponse::Done } else { ShareResponse::Fenced });
+            return Ok(if has_same_runs { ShareResponse::Done } else { ShareResponse::Fenced });
+        }
+
+        // A renewed lock is no progress. It keeps the state's time, which shows operators that the group has stalled.
+        let mut written_at = self.now;
+        if has_same_runs && !state.details.is_empty() && known.written_at <= self.now {
+            written_at = known.written_at;
+            state.change_waits(|wait| wait.saturating_add(known.age(self.now)));
         }
         let added = (given_up > 0).then_some(GivenUp { records: given_up, at: self.now });
         let record = ShareRecord {
             state,
             sequence,
             given_up: known.given_up.into_iter().chain(added).reduce(GivenUp::plus),
-            written_at: self.now,
+            written_at,
             written_in: Some(known.leader_epoch),
             ..*known
         };
@@ -301,7 +342,13 @@ impl ShareRecord {
 
     /// Returns the bytes that this value counts against the quota.
     pub(super) fn stored_bytes(&self) -> usize {
-        STATE_BYTES_MIN.max(RECORD_OVERHEAD_BYTES + self.state.runs.len() * size_of::<StateRun>())
+        let errors = self.state.details.iter().flat_map(|details| &details.error).map(|error| error.len());
+        let details = self.state.details.len() * size_of::<RunDetails>() + errors.sum::<usize>();
+        STATE_BYTES_MIN.max(RECORD_OVERHEAD_BYTES + self.state.runs.len() * size_of::<StateRun>() + details)
+    }
+
+    fn age(&self, now: Timestamp) -> Duration {
+        Duration::from_millis(now.0.saturating_sub(self.written_at.0).max(0) as u64)
     }
 }
 

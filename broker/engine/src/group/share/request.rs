@@ -8,7 +8,7 @@ use quire_protocol::{LeaderEpoch, Offset, TopicId, TopicPartition};
 use crate::group::records::{ShareRecord, ShareToken};
 use crate::share::ShareState;
 
-/// A request for the stored state of a share group. Partition leaders send the first three, and operators the others.
+/// A request for the stored state of a share group. Partition leaders send the first three.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ShareRequest {
     /// Invalidates a share partition's token. The response is `Loaded`, `NoState`, or `Fenced` if a later leader has loaded it.
@@ -46,6 +46,15 @@ pub enum ShareRequest {
         /// The token of the load.
         token: ShareToken,
     },
+    /// Stores the start offsets of subscribed partitions that have no state yet. The response is `Done`.
+    Start {
+        /// The group, which must exist.
+        group: Arc<str>,
+        /// The start offsets.
+        starts: Vec<(TopicPartition, Offset)>,
+        /// The leader epochs of the logs that the start offsets refer to, as far as they are known.
+        epochs: BTreeMap<TopicPartition, LeaderEpoch>,
+    },
     /// Returns all states of a group. The response is `Offsets`; it is empty unless the group is a share group.
     Offsets {
         /// The group.
@@ -80,7 +89,7 @@ pub enum ShareRequest {
 pub enum ShareResponse {
     /// The sender is now the only writer of the share partition.
     Loaded {
-        /// The stored state.
+        /// The stored state. Its waits count from now.
         state: ShareState,
         /// See [`ShareRecord::written_in`].
         written_in: Option<LeaderEpoch>,
@@ -106,6 +115,7 @@ impl ShareRequest {
             ShareRequest::Load { group, .. }
             | ShareRequest::Write { group, .. }
             | ShareRequest::Check { group, .. }
+            | ShareRequest::Start { group, .. }
             | ShareRequest::Offsets { group }
             | ShareRequest::Reset { group, .. }
             | ShareRequest::DeleteOffsets { group, .. } => group,

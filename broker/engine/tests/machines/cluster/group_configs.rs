@@ -21,6 +21,7 @@ fn change(group: &str, set: &[(&str, &str)], unset: &[&str]) -> Request {
 
 fn change_by(user: &str, group: &str, set: &[(&str, &str)], unset: &[&str]) -> Request {
     let change = ChangeGroupConfig {
+        is_automatic: false,
         group: group.to_owned(),
         set: settings_map(set),
         unset: unset.iter().map(|name| (*name).to_owned()).collect(),

@@ -11,7 +11,7 @@ use quire_engine::group::{
     CoordinatorError, GroupSettings, Heartbeat, Partitions, Request, Response, ShareRequest, ShareResponse,
     ShareToken,
 };
-use quire_engine::share::{RecordState, ShareState, StateRun};
+use quire_engine::share::{RecordState, RunDetails, ShareState, StateRun};
 use quire_protocol::{ErrorCode, LeaderEpoch, Offset, TopicPartition};
 
 use crate::groups::rig::{
@@ -108,7 +108,10 @@ fn starts(rig: &mut Rig) -> Vec<(TopicPartition, u64)> {
 fn state(start: u64, runs: u64) -> ShareState {
     let run =
         |at| StateRun { first: Offset(at), end: Offset(at + 1), state: RecordState::Finished, deliveries: 0 };
-    ShareState { start: Offset(start), runs: (0..runs).map(|index| run(start + 1 + 2 * index)).collect() }
+    ShareState {
+        runs: (0..runs).map(|index| run(start + 1 + 2 * index)).collect(),
+        ..ShareState::at(Offset(start))
+    }
 }
 
 fn assignments(rig: &mut Rig) -> BTreeMap<String, Partitions> {
@@ -366,4 +369,37 @@ fn the_quota_refuses_growth_but_evicts_no_state_and_admits_ordinary_writes() {
     let refusal = (0..20).find_map(|index| reset(&mut rig, &format!("other-{index}"), 0).err());
     assert_eq!((refusal.map(|it| it.code()), rig.evicted.len()), (Some(ErrorCode::LimitExceeded), 0));
     assert_eq!(write(&mut rig, token, 1, state(6, 16)), Ok(ShareResponse::Done));
+}
+
+#[test]
+fn start_offsets_are_fixed_once_and_only_for_subscribed_partitions() {
+    let mut rig = with_worker(GroupSettings::default());
+    load(&mut rig, 1);
+    let asked =
+        [("a", 0), ("a", 1), ("b", 0)].map(|(topic, index)| (partition(topic, index), Offset(9))).into();
+    let start = ShareRequest::Start { group: GROUP.into(), starts: asked, epochs: BTreeMap::new() };
+    assert_eq!(send(&mut rig, start), Ok(ShareResponse::Done));
+    assert_eq!(starts(&mut rig), [(partition("a", 0), 5), (partition("a", 1), 9)]);
+}
+
+#[test]
+fn stored_wait_counts_from_its_write_also_at_the_next_coordinator() {
+    let mut rig = with_worker(GroupSettings::default());
+    let (_, token) = load(&mut rig, 1);
+    let run = StateRun { first: Offset(5), end: Offset(6), state: RecordState::Available, deliveries: 2 };
+    let waiting = |seconds| {
+        let details = RunDetails { run: 0, lost: 1, wait: Duration::from_secs(seconds), error: None };
+        ShareState { start: Offset(5), runs: vec![run], details: vec![details] }
+    };
+
+    // The second write only renews the wait, which is no progress.
+    let first_written_at = rig.now.wall;
+    for sequence in [1, 2] {
+        assert_eq!(write(&mut rig, token, sequence, waiting(30)), Ok(ShareResponse::Done));
+        rig.now.wall.0 += 10_000;
+    }
+    assert_eq!(rig.describe().shares[0].1.written_at, first_written_at);
+
+    rig.become_leader();
+    assert_eq!(load(&mut rig, 2).0, waiting(20));
 }

@@ -96,7 +96,7 @@ fn to_ranges(
                 return Err("the request acknowledges more ranges than a member can hold");
             }
             let end = first + run.len() as u64 * offsets_per_type;
-            ranges.push(Acknowledgement { first: Offset(first), end: Offset(end), kind });
+            ranges.push(Acknowledgement::new(Offset(first)..Offset(end), kind));
             first = end;
         }
     }

@@ -21,6 +21,7 @@ use quire_engine::group::{CoordinatorError, ShareRequest, ShareResponse};
 use quire_protocol::{CollectBTree, Offset, TopicId};
 use uuid::Uuid;
 
+use crate::handlers::groups::set_up_share_group;
 use crate::handlers::share::offsets;
 use crate::listeners::kafka::classic_group::{GroupError, send_to_group};
 use crate::listeners::kafka::client::Client;
@@ -141,6 +142,11 @@ async fn alter_topics(
     }
     let (group, principal) = (request.group_id.as_str().into(), client.caller.principal.as_str().into());
     let epochs = offsets::current_epochs(&client.caller, &starts);
+    if !starts.is_empty() {
+        set_up_share_group(&client.caller, &request.group_id).await.map_err(|error| {
+            Failure::new(errors::error_code(error.code, errors::RequestKind::Group), error.message)
+        })?;
+    }
     send_share_request(
         client,
         ShareRequest::Reset { group, starts, epochs, forget, is_partial_undo: false, principal },

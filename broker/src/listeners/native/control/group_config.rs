@@ -17,11 +17,13 @@ pub(super) fn list(caller: &Caller) -> ListGroupConfigsResponse {
 }
 
 pub(super) fn describe(caller: &Caller, group: &str) -> Result<DescribeGroupConfigResponse> {
+    let image = caller.image();
     let settings = group_config::describe(caller, group)?.into_iter().map(|setting| GroupSetting {
         name: setting.key.name.to_owned(),
         value: setting.value,
         is_set: setting.is_set,
         has_effect: setting.key.effect.is_some(),
+        is_automatic: image.automatic_settings(group).any(|name| name == setting.key.name),
     });
     Ok(DescribeGroupConfigResponse { settings: settings.collect() })
 }

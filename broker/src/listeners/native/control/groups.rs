@@ -68,7 +68,7 @@ pub(super) async fn share_heartbeat(
         topics: decode_subscription(&request),
         ..share::new_heartbeat(caller, &request.group, &request.member, Generation(request.member_epoch))
     };
-    let reply = share::heartbeat(caller, heartbeat).await?;
+    let reply = share::native_heartbeat(caller, heartbeat, request.share_settings).await?;
     Ok(encode_heartbeat_response(&caller.image(), request.member_epoch, reply))
 }
 
@@ -201,6 +201,7 @@ async fn report_share_group(caller: &Caller, group: &GroupDescription) -> contro
             finished_retained: retained.get(id).copied(),
             rejected: rejected.map(|run| run.end.since(run.first)).sum(),
             acquired: status.is_loaded.then_some(status.acquired),
+            postponed: status.postponed,
             is_at_lock_limit: status.is_at_lock_limit,
             oldest: status.holder.map(|member| control::HeldRecord {
                 offset: status.start,

@@ -1,14 +1,16 @@
 //! Applies the acknowledgements of one request, and reports each one that has failed.
 
 use std::ops::Range;
+use std::time::Duration;
 
 use quire_base::budget::Reservation;
-use quire_engine::share::{AcknowledgeKind, Acknowledgement};
+use quire_engine::share::{AcknowledgeKind, Acknowledgement, EarlierLock};
+use quire_protocol::dead_letter::ERROR_BYTES_MAX;
 use quire_protocol::rpc::control::share_acknowledgement::Kind;
 use quire_protocol::rpc::control::{
     FailedShareAcknowledgement, ShareAcknowledgeResponse, ShareAcknowledgement,
 };
-use quire_protocol::{Offset, PartitionIndex, TopicPartition};
+use quire_protocol::{LeaderEpoch, Offset, PartitionIndex, TopicPartition};
 use quire_shard::error::RequestError;
 
 use crate::handlers::caller::Caller;
@@ -24,6 +26,8 @@ const ACKNOWLEDGEMENT_BYTES: usize = 256;
 /// The acknowledgements of one request, whose commits may be pending.
 pub(super) struct AppliedAcknowledgements {
     parts: Vec<AppliedPart>,
+    /// The session's lag, if the response should have it.
+    pub(super) lag: Option<u64>,
     _memory: Reservation,
 }
 
@@ -47,9 +51,19 @@ pub(super) fn apply(
     let (mut parts, mut first) = (Vec::new(), 0);
     for of_partition in decoded.chunk_by(|(one, _), (other, _)| one == other) {
         let partition = of_partition[0].0;
-        let ranges: Vec<_> = of_partition.iter().map(|(_, range)| *range).collect();
+        let ranges: Vec<_> = of_partition.iter().map(|(_, range)| range.clone()).collect();
         let indexes = first..first + ranges.len() as u32;
         first = indexes.end;
+
+        let locks = Vec::from_iter(
+            requested[indexes.start as usize..indexes.end as usize].iter().filter_map(decode_lock),
+        );
+        if !locks.is_empty()
+            && let Err(error) = session.reclaim(caller, partition, &locks)
+        {
+            parts.push(AppliedPart { partition, indexes, commit: Err(error) });
+            continue;
+        }
 
         match session.acknowledge(caller, partition, &ranges) {
             // One expired lock must not fail the other records, whose jobs would run again.
@@ -62,12 +76,12 @@ pub(super) fn apply(
             commit => parts.push(AppliedPart { partition, indexes, commit }),
         }
     }
-    Ok(AppliedAcknowledgements { parts, _memory: memory })
+    Ok(AppliedAcknowledgements { parts, lag: None, _memory: memory })
 }
 
 impl AppliedAcknowledgements {
     pub(super) async fn wait_for_commits(self, caller: &Caller) -> ShareAcknowledgeResponse {
-        let mut response = ShareAcknowledgeResponse::default();
+        let mut response = ShareAcknowledgeResponse { lag: self.lag, ..ShareAcknowledgeResponse::default() };
         let mut last_failed = None;
         for AppliedPart { partition, indexes, commit } in self.parts {
             let outcome = match commit {
@@ -75,12 +89,17 @@ impl AppliedAcknowledgements {
                 Err(error) => Err(error),
             };
             let Err(error) = outcome else { continue };
+            let can_repeat = error.can_repeat();
 
             if last_failed.replace(partition) != Some(partition) && response.errors.len() < ERRORS_MAX {
                 response.errors.push(error.into_request_error(caller, partition).into());
             }
             let error = response.errors.len() as u32 - 1;
-            response.failed.extend(indexes.map(|index| FailedShareAcknowledgement { index, error }));
+            response.failed.extend(indexes.map(|index| FailedShareAcknowledgement {
+                index,
+                error,
+                can_repeat,
+            }));
         }
         response
     }
@@ -103,5 +122,21 @@ fn decode_acknowledgement(
     };
     let id =
         TopicPartition { topic: decode_topic_id(&sent.topic_id)?, partition: PartitionIndex(sent.partition) };
-    Ok((id, Acknowledgement { first: Offset(sent.first), end: Offset(sent.end), kind }))
+    let error = &sent.error[..sent.error.floor_char_boundary(ERROR_BYTES_MAX)];
+    let acknowledgement = Acknowledgement {
+        pause: Duration::from_millis(sent.pause_ms.into()),
+        error: (!error.is_empty()).then(|| error.into()),
+        ..Acknowledgement::new(Offset(sent.first)..Offset(sent.end), kind)
+    };
+    Ok((id, acknowledgement))
+}
+
+/// Returns the lock that an acknowledgement refers to. A member of the previous release does not name it.
+fn decode_lock(sent: &ShareAcknowledgement) -> Option<EarlierLock> {
+    let delivery = u16::try_from(sent.deliveries).ok().filter(|delivery| *delivery > 0)?;
+    Some(EarlierLock {
+        offsets: Offset(sent.first)..Offset(sent.end),
+        delivery,
+        leader_epoch: LeaderEpoch(sent.leader_epoch),
+    })
 }

@@ -37,10 +37,11 @@ pub(super) fn encode_response(
         ..ShareFetchResponse::default()
     };
     let mut sent = Vec::new();
-    for FetchedPartition { id, error, batches, acquired } in partitions {
+    for FetchedPartition { id, error, batches, acquired, leader_epoch } in partitions {
         let mut encoded = ShareFetchPartition {
             topic_id: id.topic.as_bytes().to_vec(),
             partition: id.partition.0,
+            leader_epoch: leader_epoch.0,
             error: error.map(|error| error.into_request_error(caller, id).into()),
             ..ShareFetchPartition::default()
         };
@@ -58,8 +59,13 @@ pub(super) fn encode_response(
         encoded.batch_lengths = new_batches.iter().map(|batch| batch.len() as u32).collect();
         sent.extend_from_slice(new_batches);
         for range in acquired {
-            let deliveries = range.deliveries.into();
-            encoded.acquired.push(AcquiredRecords { first: range.first.0, end: range.end.0, deliveries });
+            let (deliveries, lost) = (range.deliveries.into(), range.lost.into());
+            encoded.acquired.push(AcquiredRecords {
+                first: range.first.0,
+                end: range.end.0,
+                deliveries,
+                lost,
+            });
         }
         response.partitions.push(encoded);
     }
@@ -72,6 +78,7 @@ pub(super) fn encode_settings(caller: &Caller, group: &str) -> ShareSettings {
         lock_duration_ms: config.lock_duration.as_millis() as u32,
         delivery_limit: config.delivery_limit.into(),
         can_renew: config.can_renew,
+        can_postpone: true,
         has_dead_letter_topic: config.dead_letter_topic.is_some(),
     }
 }
@@ -82,7 +89,7 @@ pub(super) fn cut_off_errors(caller: &Caller, session: &ShareSession) -> Option<
     for id in session.cut_off_partitions(caller) {
         let message = format!("broker {} is cut off from the cluster", caller.context.identity.broker);
         let error = Some(RequestError::new(ErrorCode::NotLeader, message).into());
-        fetched.partitions.push(FetchedPartition { id, error, batches: Vec::new(), acquired: Vec::new() });
+        fetched.partitions.push(FetchedPartition { error, ..FetchedPartition::empty(id) });
     }
     (!fetched.partitions.is_empty()).then_some(fetched)
 }

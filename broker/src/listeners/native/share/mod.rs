@@ -34,6 +34,8 @@ use fetch::KeptBatches;
 const FETCH_WAIT_MAX: Duration = Duration::from_secs(1);
 /// The stream reads no further request while this many wait for their commits.
 const PENDING_COMMITS_MAX: usize = 32;
+/// Counting a session's lag visits all its partitions, so it is done at most this often.
+const LAG_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A request, with the memory that it holds until it is applied.
 type NextRequest<'a> = Result<(ShareSessionRequest, Option<MessageMemory<'a>>), StreamEnd>;
@@ -47,6 +49,7 @@ struct SessionStream<'a> {
     throttle: Throttle,
     kept: KeptBatches,
     fetch: Option<WaitingFetch>,
+    lag_due: Instant,
 }
 
 #[derive(Clone, Copy)]
@@ -84,6 +87,7 @@ pub(super) async fn serve(
                 throttle: session.create_throttle(QuotaKind::ConsumeBytes),
                 kept: KeptBatches::default(),
                 fetch: None,
+                lag_due: Instant::now(),
             };
             // The results of applied acknowledgements are still sent after the session has ended.
             join(stream.run(), report_commits(session, pending, &responses)).await.0
@@ -121,8 +125,9 @@ impl<'a> SessionStream<'a> {
 
     async fn apply(&mut self, request: ShareSessionRequest) -> Result<(), StreamEnd> {
         if !request.acknowledgements.is_empty() {
-            let applied =
+            let mut applied =
                 acknowledge::apply(&self.session.caller, &mut self.share, &request.acknowledgements)?;
+            applied.lag = self.take_lag();
             self.commits.send(applied).await.map_err(|_| StreamEnd::Gone)?;
         }
 
@@ -149,7 +154,18 @@ impl<'a> SessionStream<'a> {
         let removed: Vec<_> = self.share.partitions().filter(|id| !wanted.contains(id)).collect();
         removed.into_iter().for_each(|id| self.share.detach(id));
         self.kept.clear();
-        wanted.iter().try_for_each(|id| self.share.attach(*id))
+        wanted.iter().try_for_each(|id| self.share.attach(*id))?;
+        self.share.open_partitions(&self.session.caller);
+        Ok(())
+    }
+
+    fn take_lag(&mut self) -> Option<u64> {
+        let now = Instant::now();
+        if now < self.lag_due {
+            return None;
+        }
+        self.lag_due = now + LAG_INTERVAL;
+        Some(self.share.lag())
     }
 
     /// Waits for records until the fetch is due or the next request arrives, and returns that request.
@@ -201,7 +217,8 @@ impl<'a> SessionStream<'a> {
         let (response, batches) =
             fetch::encode_response(caller, self.share.group(), partitions, &mut self.kept);
 
-        let response = control::ShareFetchResponse { awaits_acknowledgement, ..response };
+        let response =
+            control::ShareFetchResponse { awaits_acknowledgement, lag: self.take_lag(), ..response };
         let bytes = batches.iter().map(Bytes::len).sum();
         caller.context.metrics.consume_bytes.increment(bytes as u64);
         self.throttle.charge(bytes);

@@ -1,6 +1,7 @@
 //! Tests of a share partition on its leader, and of its stored state.
 
 mod last_deliveries;
+mod native;
 mod simulation;
 
 use std::ops::Range;
@@ -10,8 +11,8 @@ use quire_engine::group_config::ShareConfig;
 use quire_engine::share::AcknowledgeKind::{Accept, Gap, Reject, Release, Renew, Return};
 use quire_engine::share::{
     AcknowledgeError, AcknowledgeKind, Acknowledgement, BatchKind, DueLetters, LogBatch, MalformedState,
-    OldestRecord, RecordLimit, RecordState, RejectCause, Revision, SPAN_MAX, SharePartition, ShareState,
-    ShareStatus, StateRun,
+    OldestRecord, Portion, RecordLimit, RecordState, RejectCause, Revision, ShareMember, SharePartition,
+    ShareState, ShareStatus, StateRun, UNFINISHED_MAX,
 };
 use quire_engine::{SplitMix64, Time};
 use quire_protocol::Offset;
@@ -27,14 +28,18 @@ impl Queue {
     /// Begins at offset 0 of ten batches with `size` records each.
     fn new(config: ShareConfig, size: u64) -> Queue {
         let log = (0..10).map(|index| batch(index * size..(index + 1) * size, BatchKind::Records)).collect();
-        Queue { partition: SharePartition::new(&ShareState::default(), config), log, now: Time::ZERO }
+        Queue {
+            partition: SharePartition::new(Time::ZERO, &ShareState::default(), config),
+            log,
+            now: Time::ZERO,
+        }
     }
 
     /// Returns the acquired offsets with their delivery counts.
     fn fetch(&mut self, member: char, limit: RecordLimit) -> Vec<(Range<u64>, u16)> {
-        let Some(read) = self.partition.next_read(limit.records) else { return Vec::new() };
+        let Some(read) = self.partition.next_read(&worker(member), limit.records) else { return Vec::new() };
         let batches = self.log.iter().copied().filter(|batch| batch.end > read.start);
-        let acquired = self.partition.acquire(self.now, &member, read.start, batches, limit);
+        let acquired = self.partition.acquire(self.now, &worker(member), read.start, batches, limit);
         acquired.iter().map(|range| (range.first.0..range.end.0, range.deliveries)).collect()
     }
 
@@ -55,16 +60,23 @@ impl Queue {
 
     #[track_caller]
     fn commit(&mut self) -> ShareState {
-        let state = self.partition.take_write().expect("the state has changed");
+        let state = self.partition.take_write(self.now).expect("the state has changed");
         self.partition.on_committed();
-        assert_eq!(ShareState::decode(&state.encode()).as_ref(), Ok(&state));
+        let mut decoded = ShareState::decode(&state.encode()).expect("it is intact");
+        decoded.decode_details(&state.encode_details());
+        assert_eq!(decoded, state);
         state
     }
 
     fn change_leader(&mut self) {
         let state = self.commit();
-        self.partition = SharePartition::new(&state, self.partition.config().clone());
+        self.partition = SharePartition::new(self.now, &state, self.partition.config().clone());
     }
+}
+
+/// Capital letters are native members, and the others are Kafka's clients.
+fn worker(id: char) -> ShareMember<char> {
+    ShareMember { id, is_native: id.is_uppercase() }
 }
 
 fn batch(offsets: Range<u64>, kind: BatchKind) -> LogBatch {
@@ -72,7 +84,7 @@ fn batch(offsets: Range<u64>, kind: BatchKind) -> LogBatch {
 }
 
 fn acknowledgement(offsets: Range<u64>, kind: AcknowledgeKind) -> Acknowledgement {
-    Acknowledgement { first: Offset(offsets.start), end: Offset(offsets.end), kind }
+    Acknowledgement::new(Offset(offsets.start)..Offset(offsets.end), kind)
 }
 
 fn run(offsets: Range<u64>, state: RecordState, deliveries: u16) -> StateRun {
@@ -131,10 +143,10 @@ fn fetch_completes_its_last_batch_unless_the_limit_is_exact() {
     assert_eq!(queue.fetch('a', about(11)), [(0..20, 1)]);
     assert_eq!(queue.fetch('b', exactly(13)), [(20..33, 1)]);
     assert_eq!(queue.fetch('c', about(1)), [(33..40, 1)]);
-    assert_eq!(queue.partition.take_write(), None);
+    assert_eq!(queue.partition.take_write(queue.now), None);
     queue.acknowledge('a', &[(3..5, Release)]);
-    assert_eq!(queue.partition.next_read(2), Some(Offset(3)..Offset(5)));
-    assert_eq!(queue.partition.next_read(3), Some(Offset(3)..Offset(41)));
+    assert_eq!(queue.partition.next_read(&worker('a'), 2), Some(Offset(3)..Offset(5)));
+    assert_eq!(queue.partition.next_read(&worker('a'), 3), Some(Offset(3)..Offset(41)));
     assert_eq!(queue.fetch('c', exactly(3)), [(3..5, 2), (40..41, 1)]);
 }
 
@@ -143,12 +155,12 @@ fn acknowledgements_during_a_write_share_the_next() {
     let mut queue = Queue::new(ShareConfig::default(), 10);
     queue.fetch('a', about(1));
     let first = queue.acknowledge('a', &[(0..2, Accept)]);
-    assert_eq!(queue.partition.take_write(), Some(ShareState::at(Offset(2))));
+    assert_eq!(queue.partition.take_write(queue.now), Some(ShareState::at(Offset(2))));
     let later = queue.acknowledge('a', &[(2..4, Accept), (4..5, Reject)]);
     let repeated = queue.acknowledge('a', &[(2..4, Accept)]);
     let succeeded =
         |queue: &Queue| [first, later, repeated].map(|revision| queue.partition.is_committed(revision));
-    assert_eq!((queue.partition.take_write(), succeeded(&queue)), (None, [false; 3]));
+    assert_eq!((queue.partition.take_write(queue.now), succeeded(&queue)), (None, [false; 3]));
     queue.partition.on_committed();
     assert_eq!(succeeded(&queue), [true, false, false]);
     assert_eq!((queue.commit(), succeeded(&queue)), (ShareState::at(Offset(5)), [true; 3]));
@@ -168,7 +180,7 @@ fn invalid_acknowledgement_fails_those_before_it() {
     ] {
         assert_eq!(queue.try_acknowledge('a', &[(0..5, Accept), invalid]), Err(error));
     }
-    assert_eq!(queue.partition.take_write(), None);
+    assert_eq!(queue.partition.take_write(queue.now), None);
     assert_eq!(queue.partition.release_member(&'a'), 10);
 }
 
@@ -205,7 +217,7 @@ fn late_acknowledgement_after_retention_changes_nothing() {
     assert_eq!(queue.commit(), ShareState::at(Offset(15)));
     queue.acknowledge('a', &[(0..10, Release)]);
     queue.partition.on_log_start(Offset(5));
-    assert_eq!(queue.partition.take_write(), None);
+    assert_eq!(queue.partition.take_write(queue.now), None);
     queue.acknowledge('a', &[(10..20, Release)]);
     assert_eq!(queue.fetch('b', about(1)), [(15..20, 2)]);
 }
@@ -232,7 +244,7 @@ fn record_that_crashes_its_workers_reaches_the_limit_alone() {
     queue.log.truncate(1);
     let mut fetches = Vec::new();
     loop {
-        let is_throttled = queue.partition.is_next_throttled();
+        let is_throttled = queue.partition.next_portion(&worker('a')) != Portion::Ordinary;
         let Some((offsets, deliveries)) = queue.fetch('a', about(500)).pop() else { break };
         assert_eq!(is_throttled, deliveries > 3);
         if offsets.contains(&2) {
@@ -248,17 +260,27 @@ fn record_that_crashes_its_workers_reaches_the_limit_alone() {
         fetches,
         [(0..8, 1), (0..8, 2), (0..8, 3), (0..4, 4), (0..1, 5), (1..2, 5), (2..3, 5), (3..4, 5), (4..8, 4)]
     );
-    let letter =
-        DueLetters { first: Offset(2), end: Offset(3), deliveries: 5, cause: RejectCause::DeliveryLimit };
+    let letter = DueLetters {
+        first: Offset(2),
+        end: Offset(3),
+        deliveries: 5,
+        cause: RejectCause::DeliveryLimit,
+        error: None,
+    };
     assert_eq!(queue.partition.due_letters().collect::<Vec<_>>(), [letter]);
 }
 
 #[test]
 fn member_that_fetches_ahead_holds_a_last_delivery_alone() {
     let mut queue = Queue::new(ShareConfig::default(), 10);
-    let state = ShareState { start: Offset(0), runs: vec![run(1..2, RecordState::Available, 4)] };
-    queue.partition = SharePartition::new(&state, ShareConfig::default());
-    let must_wait = |queue: &Queue| ['a', 'b'].map(|member| queue.partition.must_acknowledge_first(&member));
+    let state = ShareState {
+        start: Offset(0),
+        runs: vec![run(1..2, RecordState::Available, 4)],
+        details: Vec::new(),
+    };
+    queue.partition = SharePartition::new(Time::ZERO, &state, ShareConfig::default());
+    let must_wait =
+        |queue: &Queue| ['a', 'b'].map(|member| queue.partition.must_acknowledge_first(&worker(member)));
     assert_eq!(queue.fetch('a', about(1)), [(0..1, 1)]);
     assert_eq!((queue.fetch('a', about(1)), must_wait(&queue)), (vec![], [true, false]));
     assert_eq!(queue.fetch('b', about(1)), [(1..2, 5)]);
@@ -278,7 +300,13 @@ fn letter_is_due_from_the_commit_of_its_rejection_until_its_append() {
     queue.acknowledge('a', &[(3..10, Accept)]);
     let due: Vec<_> = queue.partition.due_letters().collect();
     queue.partition.on_letters_appended(&due, Offset(1));
-    let letters = DueLetters { first: Offset(1), end: Offset(3), deliveries: 1, cause: RejectCause::Member };
+    let letters = DueLetters {
+        first: Offset(1),
+        end: Offset(3),
+        deliveries: 1,
+        cause: RejectCause::Member,
+        error: None,
+    };
     assert_eq!(queue.partition.due_letters().next(), Some(letters));
     assert_eq!(queue.partition.status(queue.now).oldest, OldestRecord::Rejected);
     queue.partition.reconfigure(ShareConfig::default());
@@ -286,28 +314,35 @@ fn letter_is_due_from_the_commit_of_its_rejection_until_its_append() {
 }
 
 #[test]
-fn slow_record_stops_first_deliveries_at_the_lock_limit() {
-    let mut queue = Queue::new(ShareConfig { locks_max: 25, ..ShareConfig::default() }, 10);
+fn lock_limit_counts_the_unfinished_records_and_not_their_distance() {
+    let mut queue = Queue::new(ShareConfig { locks_max: 25, ..ShareConfig::default() }, 1000);
     queue.fetch('a', exactly(1));
-    assert_eq!(queue.fetch('b', exactly(500)), [(1..25, 1)]);
-    queue.acknowledge('b', &[(1..24, Accept), (24..25, Release)]);
-    assert_eq!(queue.fetch('b', about(500)), [(24..25, 2)]);
+    for first in (1..5000).step_by(24) {
+        assert_eq!(queue.fetch('b', exactly(500)), [(first..first + 24, 1)]);
+        assert_eq!(queue.partition.first_available(), None);
+        queue.acknowledge('b', &[(first..first + 24, Accept)]);
+    }
+
+    assert_eq!(queue.fetch('b', exactly(500)), [(5017..5041, 1)]);
+    queue.acknowledge('b', &[(5040..5041, Release)]);
+    assert_eq!(queue.fetch('b', about(500)), [(5040..5041, 2)]);
     queue.now = second(20);
     queue.acknowledge('a', &[(0..1, Renew)]);
-    assert_eq!(queue.partition.next_read(1), None);
     let expected = ShareStatus {
         start: Offset(0),
         oldest: OldestRecord::Acquired { member: 'a', held_for: Duration::from_secs(21) },
         deliveries: 1,
-        in_flight: 25,
-        acquired: 2,
+        acquired: 25,
+        postponed: 0,
         rejected: 0,
-        finished: 23,
         is_at_lock_limit: true,
     };
-    assert_eq!(queue.partition.status(second(21)), expected);
-    queue.acknowledge('a', &[(0..1, Accept)]);
-    assert_eq!(queue.fetch('a', about(500)), [(25..50, 1)]);
+    assert_eq!((queue.partition.status(second(21)), queue.partition.lag(Offset(6000))), (expected, 25 + 959));
+
+    // A read does not enclose the finished records between two available ones.
+    queue.acknowledge('a', &[(0..1, Release)]);
+    queue.acknowledge('b', &[(5017..5041, Accept)]);
+    assert_eq!(queue.partition.next_read(&worker('a'), 10), Some(Offset(0)..Offset(1)));
 }
 
 #[test]
@@ -327,13 +362,20 @@ fn offsets_that_the_log_lost_are_delivered_when_they_are_reused() {
 #[test]
 fn state_is_bounded_whatever_the_size_of_batches() {
     let mut queue = Queue::new(ShareConfig::default(), 1_000_000);
-    assert_eq!(queue.fetch('a', about(1)), [(0..SPAN_MAX, 1)]);
-    let alternating =
-        (0..SPAN_MAX).map(|offset| offset..offset + 1).zip([Release, Accept].into_iter().cycle());
-    queue.acknowledge('a', &alternating.collect::<Vec<_>>());
+    assert_eq!(queue.fetch('a', about(1)), [(0..UNFINISHED_MAX, 1)]);
+
+    // Every other record stays with its member, until no lock is left.
+    queue.partition.reconfigure(ShareConfig { locks_max: UNFINISHED_MAX as u32, ..ShareConfig::default() });
+    let mut fetched = 0..UNFINISHED_MAX;
+    while fetched.end - fetched.start > 1 {
+        let odd = fetched.filter(|offset| offset % 2 == 1).map(|offset| (offset..offset + 1, Accept));
+        queue.acknowledge('a', &odd.collect::<Vec<_>>());
+        fetched = queue.fetch('a', about(1)).pop().expect("locks are left").0;
+    }
+    queue.partition.release_member(&'a');
     let state = queue.commit();
-    assert_eq!((state.finished_count(), state.encode().len()), (10_000, 60_001));
-    assert_eq!(ShareState::decode(&[state.encode(), vec![1; 6]].concat()), Err(MalformedState));
+    assert!((19_990..=20_001).contains(&state.runs.len()), "{}", state.runs.len());
+    assert_eq!(ShareState::decode(&[state.encode(), vec![1; 36]].concat()), Err(MalformedState));
 }
 
 #[test]
@@ -344,7 +386,7 @@ fn state_has_a_fixed_encoding_and_damage_never_panics() {
         run(505..506, RecordState::Rejected(RejectCause::Member), 1),
         run(506..508, RecordState::Rejected(RejectCause::DeliveryLimit), 5),
     ];
-    let bytes = ShareState { start: Offset(300), runs }.encode();
+    let bytes = ShareState { start: Offset(300), runs, details: Vec::new() }.encode();
     assert_eq!(bytes, [172, 2, 0, 1, 8, 4, 200, 1, 1, 0, 1, 6, 0, 2, 23]);
     let beyond_max = [ShareState::at(Offset::MAX).encode(), vec![0, 1, 1]].concat();
     for malformed in [Vec::new(), vec![0, 0, 1], vec![0, 0, 0, 1], vec![0, 0, 1, 255, 255, 127], beyond_max] {
@@ -354,9 +396,14 @@ fn state_has_a_fixed_encoding_and_damage_never_panics() {
     for _ in 0..2000 {
         let damaged =
             bytes.iter().map(|&byte| if random.below(4) == 0 { random.below(256) as u8 } else { byte });
-        let Ok(state) = ShareState::decode(&damaged.collect::<Vec<_>>()) else { continue };
+        let damaged = Vec::from_iter(damaged);
+        let Ok(state) = ShareState::decode(&damaged) else { continue };
+        let mut detailed = state.clone();
+        detailed.decode_details(&Vec::from_iter(damaged.iter().map(|byte| byte % 3)));
+        SharePartition::<char>::new(Time::ZERO, &detailed, with_letters()).status(Time::ZERO);
+
         let mut queue = Queue::new(with_letters(), 1000);
-        queue.partition = SharePartition::new(&state, with_letters());
+        queue.partition = SharePartition::new(Time::ZERO, &state, with_letters());
         queue.fetch('a', about(500));
         assert_eq!(ShareState::decode(&state.encode()), Ok(state));
     }

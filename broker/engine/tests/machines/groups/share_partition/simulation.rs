@@ -9,7 +9,8 @@ use quire_engine::group::{Request, Response, ShareRequest, ShareResponse, ShareT
 use quire_engine::group_config::ShareConfig;
 use quire_engine::share::AcknowledgeKind::{Accept, Reject, Release, Renew};
 use quire_engine::share::{
-    AcknowledgeKind, BatchKind, LogBatch, RecordLimit, Revision, SharePartition, ShareState,
+    AcknowledgeKind, Acknowledgement, BatchKind, LogBatch, RecordLimit, Revision, ShareMember,
+    SharePartition, ShareState,
 };
 use quire_engine::{SplitMix64, Time};
 use quire_protocol::{LeaderEpoch, Offset};
@@ -35,6 +36,8 @@ struct World {
     random: SplitMix64,
     rig: Rig,
     config: ShareConfig,
+    /// The workers below this number are native members.
+    native_workers: u64,
     log: Vec<LogBatch>,
     log_start: u64,
     log_end: u64,
@@ -149,6 +152,7 @@ impl World {
             ..ShareConfig::default()
         };
         World {
+            native_workers: seed % (WORKERS + 1),
             random,
             rig: Rig::with_topics(topics(&[("a", 1)])),
             config,
@@ -215,7 +219,11 @@ impl World {
         self.leaders = [Leader { epoch: self.leaders[0].epoch + 1, ..Leader::default() }, Leader::default()];
         let end = Offset(self.log_end);
         let is_done = |load: &Load| load.partition.start() == end && load.partition.is_stored();
-        for _ in 0..2000 {
+        for round in 0..2000 {
+            // Pauses and the stored locks of earlier leaders must end.
+            if round % 50 == 0 {
+                self.wait(Duration::from_secs(10));
+            }
             if self.leaders[0].load.as_ref().is_some_and(is_done) {
                 break;
             }
@@ -282,8 +290,10 @@ impl World {
             (&mut self.ledgers[load.ledger], self.rig.now.time, self.random.below(WORKERS));
         let limit = RecordLimit { records: 1 + self.random.below(8), is_exact: self.random.coin() };
         load.partition.on_log_start(Offset(self.log_start));
-        let Some(read) = load.partition.next_read(limit.records) else { return Ok(()) };
-        let must_wait = load.partition.must_acknowledge_first(&worker);
+        load.partition.expire(now);
+        let member = ShareMember { id: worker, is_native: worker < self.native_workers };
+        let Some(read) = load.partition.next_read(&member, limit.records) else { return Ok(()) };
+        let must_wait = load.partition.must_acknowledge_first(&member);
         // A stale read begins before or after the first available record.
         let is_stale = self.random.below(5) == 0;
         let from = if is_stale {
@@ -293,20 +303,21 @@ impl World {
         };
         let rest = &self.log[self.log.partition_point(|batch| batch.end <= from)..];
         let batches = &rest[..rest.len().min(1 + self.random.below(4) as usize)];
-        let acquired = load.partition.acquire(now, &worker, from, batches.iter().copied(), limit);
+        let acquired = load.partition.acquire(now, &member, from, batches.iter().copied(), limit);
         let count: u64 = acquired.iter().map(|range| range.end.since(range.first)).sum();
         assert!(!limit.is_exact || count <= limit.records);
-        let has_moved = count > 0 || load.partition.next_read(1).is_none_or(|next| next.start > from);
+        let has_moved =
+            count > 0 || load.partition.next_read(&member, 1).is_none_or(|next| next.start > from);
         assert!(
             has_moved || must_wait || is_stale || batches.is_empty(),
             "the leader would repeat this read forever"
         );
         for range in acquired {
-            let is_last = range.deliveries == self.config.delivery_limit;
-            assert!(
-                range.deliveries <= self.config.delivery_limit
-                    && (!is_last || range.deliveries == 2 || count == 1)
-            );
+            let (attempt, limit) = (range.deliveries - range.lost, self.config.delivery_limit);
+            let is_alone =
+                if member.is_native { range.lost + 1 == limit } else { attempt == limit && limit > 2 };
+            assert!(attempt <= limit && range.lost < limit && (!is_alone || count == 1));
+            let is_last = is_alone || attempt == limit;
             load.work.push((worker, range.first.0..range.end.0));
             for offset in range.first.0..range.end.0 {
                 let batch = batches.iter().find(|batch| (batch.first.0..batch.end.0).contains(&offset));
@@ -342,7 +353,13 @@ impl World {
         let offsets = work.start.max(self.log_start).max(load.partition.start().0)..end;
         let holds =
             offsets.clone().all(|offset| load.locks.get(&offset).is_some_and(|lock| lock.0 == worker));
-        let result = load.partition.acknowledge(now, &worker, &[acknowledgement(work.start..end, kind)]);
+        let pause =
+            Duration::from_secs(if worker < self.native_workers { self.random.below(3) * 10 } else { 0 });
+        let result = load.partition.acknowledge(
+            now,
+            &worker,
+            &[Acknowledgement { pause, ..acknowledgement(work.start..end, kind) }],
+        );
         check(result.is_ok() == holds, Invariant::OneHolder, work.start)?;
         let Ok(revision) = result else { return Ok(()) };
         for offset in offsets {
@@ -376,7 +393,7 @@ impl World {
         let Some(due) = load.partition.due_letters().next() else { return };
         self.ledgers[load.ledger].letters.extend(due.first.0..due.end.0);
         if self.random.below(5) > 0 {
-            load.partition.on_letters_appended(&[due], due.end);
+            load.partition.on_letters_appended(std::slice::from_ref(&due), due.end);
         }
     }
 
@@ -385,7 +402,7 @@ impl World {
         let (group, partition) = (GROUP.into(), partition("a", 0));
         self.sent.push(match &mut leader.load {
             Some(load) => {
-                let Some(state) = load.partition.take_write() else { return };
+                let Some(state) = load.partition.take_write(self.rig.now.time) else { return };
                 let given_up = load.partition.take_given_up();
                 ShareRequest::Write {
                     group,
@@ -431,7 +448,7 @@ impl World {
         match (response, &mut leader.load) {
             (Ok(Response::Share(ShareResponse::Done)), Some(load)) => load.partition.on_committed(),
             (Ok(Response::Share(ShareResponse::Loaded { state, token, .. })), load) => {
-                let partition = SharePartition::new(&state, self.config.clone());
+                let partition = SharePartition::new(self.rig.now.time, &state, self.config.clone());
                 *load = Some(Load {
                     id,
                     ledger,
