@@ -178,7 +178,7 @@ async fn handlers_outlast_planned_changes_of_leader() {
     let pool = mailers(&client).workers(2 * JOBS).start(handler).await.expect("it starts");
     until_stats(&pool, "all jobs run", |stats| stats.running == JOBS).await;
 
-    for broker in (0..3).map(BrokerId) {
+    for broker in (1..=3).map(BrokerId) {
         client.admin().drain_broker(broker).await.expect("it drains");
         wait_within(TIMEOUT, "the broker leads no partition", async || {
             let topic = client.admin().describe_topic_metadata("t").await.expect("described");

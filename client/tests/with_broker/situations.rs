@@ -424,7 +424,7 @@ async fn start_offset_beyond_the_end_fails_only_without_a_group() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn aborted_records_are_skipped_except_by_a_share_group() {
+async fn aborted_records_are_skipped() {
     let stage = Stage::new().await;
     let mut producer = crate::transactions::start_producer(stage.broker.client(), "aborting").await;
     let transaction = producer.transaction().await.expect("it begins");
@@ -434,5 +434,5 @@ async fn aborted_records_are_skipped_except_by_a_share_group() {
 
     let mut ways = stage.start_reading().await;
     stage.open();
-    expect(&mut ways, Reads("last"), &[(Way::ShareGroup, Reads("aborted"))]).await;
+    expect(&mut ways, Reads("last"), &[]).await;
 }

@@ -133,10 +133,18 @@ fn the_settings_of_groups_are_applied_once_and_pruned() {
     assert!(error.contains("must be greater than"), "{error}");
 
     home.stdout(&words("group reset mailers --share --topic mails --to end"));
-    let (_, warning) = apply(home, &file("share.auto.offset.reset = 'earliest'"), "--prune settings", 0);
+    let (_, warning) =
+        apply(home, &file("share.auto.offset.reset = 'by_duration:P1D'"), "--prune settings", 0);
     assert!(warning.contains("skipped records stay skipped"), "{warning}");
     let shown = home.json(&words("group config mailers --json")).remove(0);
-    assert_eq!(shown["overrides"], json!({ "share.auto.offset.reset": "earliest" }));
+    // The other settings are those that the group got at its creation.
+    let expected = json!({
+        "share.auto.offset.reset": "by_duration:P1D",
+        "share.isolation.level": "read_committed",
+        "errors.deadletterqueue.topic.name": "dlq.mailers",
+        "errors.deadletterqueue.copy.record.enable": "true",
+    });
+    assert_eq!(shown["overrides"], expected);
 }
 
 #[test]

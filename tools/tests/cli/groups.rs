@@ -31,7 +31,7 @@ fn settings_are_set_listed_and_unset() {
         home.output(&words(&line), 0).1
     };
     assert!(warning("flights").contains("starts with \"dlq.\""));
-    assert!(warning("dlq.a").contains("does not exist   next: quire topic create dlq.a"));
+    assert_eq!(warning("dlq.a"), "", "the brokers create a missing topic");
     dev.create_topic("dlq.a", "1");
     assert!(warning("dlq.a").contains("next: quire topic alter dlq.a"));
     home.stdout(&words("topic alter dlq.a --config errors.deadletterqueue.group.enable=true"));
@@ -106,6 +106,7 @@ fn a_share_group_is_created_reset_and_deleted() {
     assert!(
         home.expect_failure(&words("group reset billing --share --to 0"), 1).contains("is a consumer group")
     );
+    home.stdout(&words("group config mailers --set share.auto.offset.reset=latest"));
     home.stdout(&words("group reset mailers --share --topic flights --partition 1 --to end"));
     home.stdout(&words("group reset mailers --shift -10"));
     home.wait_for_coordinators("group");
@@ -329,13 +330,14 @@ fn member_leaves_on_closed_stdout_or_hangup() {
 }
 
 #[test]
-fn a_missing_dead_letter_topic_is_explained_before_a_rejection() {
+fn a_topic_that_takes_no_dead_letters_is_explained_before_a_rejection() {
     let dev = Dev::with_topic("jobs");
     let run = |line| dev.home.stdout(&words(line));
     run("group reset g --share --topic jobs --to beginning --yes");
     run("group config g --set errors.deadletterqueue.topic.name=dlq.jobs");
-    let create = "topic create dlq.jobs --config errors.deadletterqueue.group.enable=true";
-    assert!(run("group explain g").contains(create));
-    run(create);
+    run("topic create dlq.jobs");
+    let allow = "topic alter dlq.jobs --config errors.deadletterqueue.group.enable=true";
+    assert!(run("group explain g").contains(allow));
+    run(allow);
     assert!(!run("group explain g").contains("will stall"));
 }

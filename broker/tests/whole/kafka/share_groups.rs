@@ -85,7 +85,13 @@ async fn acknowledgements_outlast_a_restart_until_a_reset() -> Result<()> {
     let (mut client, mut a) = (Client::connect(&broker).await?, Worker::connect(&broker, "a").await?);
     assert_eq!(eventually(async || a.acquire().await).await?, [(1, 1, 2)]);
     assert_eq!(acquired(&a.fetch_now(&[(1, 1, &[ACCEPT])]).await?)?, []);
-    assert_eq!(start_offset(&mut client).await?, 5);
+    // The rejected record is finished once it has its dead letter.
+    eventually(async || {
+        let start = start_offset(&mut client).await?;
+        anyhow::ensure!(start == 5, "the start offset is {start}");
+        Ok(())
+    })
+    .await?;
 
     let start = AlterShareGroupOffsetsRequestPartition::default().with_start_offset(2);
     let topic = AlterShareGroupOffsetsRequestTopic::default().with_topic_name(topic_name(TOPIC));

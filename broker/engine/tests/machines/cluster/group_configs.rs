@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quire_engine::controller::ChangeGroupConfig;
+use quire_engine::controller::{ChangeGroupConfig, Level};
 use quire_engine::group_config::keys::{self, KEYS};
 use quire_engine::group_config::{GroupConfig, MemberTiming, OffsetReset, Overrides, ShareConfig};
 use quire_protocol::limits;
@@ -156,6 +156,9 @@ fn one_user_leaves_room_for_the_settings_of_others() {
 fn copies_need_the_permission_of_the_user_who_last_set_them_up() {
     const COPY: &str = "errors.deadletterqueue.copy.record.enable";
     let mut cluster = Cluster::with_three_brokers("2").0;
+    for name in ["dlq.a", "dlq.b", "dlq.c"] {
+        cluster.create_topic(small_topic(name));
+    }
     for (user, setting, barring) in [
         ("tuner", (keys::DEAD_LETTER_TOPIC, "dlq.a"), None),
         ("tuner", (COPY, "true"), Some("tuner")),
@@ -172,6 +175,44 @@ fn copies_need_the_permission_of_the_user_who_last_set_them_up() {
         cluster.request(change_by(user, "g", &[setting], &[]));
         assert_eq!(cluster.image().user_barring_copies("g", "salaries"), barring, "{user} {setting:?}");
     }
+}
+
+#[test]
+fn automatic_changes_leave_the_settings_that_users_have_made() {
+    let automatic = |request| match request {
+        Request::ChangeGroupConfig(change) => {
+            Request::ChangeGroupConfig(ChangeGroupConfig { is_automatic: true, ..change })
+        }
+        other => other,
+    };
+    let mut cluster = Cluster::with_three_brokers("2").0;
+    cluster.request(change("g", &[(LIMIT, "3")], &[]));
+    let defaults = [(LIMIT, "9"), (keys::OFFSET_RESET, "earliest"), (keys::ISOLATION, "read_committed")];
+    cluster.request(automatic(change("g", &defaults, &[])));
+    cluster.request(change("g", &[(keys::OFFSET_RESET, "earliest")], &[]));
+    assert_eq!(Vec::from_iter(cluster.image().automatic_settings("g")), [keys::ISOLATION]);
+
+    cluster.request(automatic(change("g", &[], &defaults.map(|(name, _)| name))));
+    let expected =
+        ShareConfig { delivery_limit: 3, offset_reset: OffsetReset::Earliest, ..ShareConfig::default() };
+    assert_eq!(cluster.image().group_config("g").share, expected);
+}
+
+#[test]
+fn first_letter_creates_a_topic_that_lists_every_origin() {
+    let mut cluster = Cluster::with_three_brokers("2").0;
+    cluster.request(change("g", &[(keys::DEAD_LETTER_TOPIC, "dlq.g")], &[]));
+    cluster.request(change("repair", &[(keys::DEAD_LETTER_TOPIC, "dlq.repair")], &[]));
+    assert_eq!(cluster.image().level(), Level::FLOOR);
+    for (group, origin) in [("g", "b"), ("g", "a"), ("g", "b"), ("repair", "dlq.g")] {
+        let request = Request::PrepareDeadLetters { group: group.into(), origin: origin.into() };
+        cluster.request(Request::decode(&request.encode()).expect("a request"));
+    }
+
+    let image = cluster.image();
+    let origins = |name| Vec::from_iter(image.topic_named(name).expect("it was created").letter_origins());
+    assert_eq!([origins("dlq.g"), origins("dlq.repair")], [vec!["a", "b"], vec!["a", "b", "dlq.g"]]);
+    assert_eq!(image.level(), Level(7));
 }
 
 #[test]

@@ -81,6 +81,7 @@ pub(super) fn check_partitions(now: &Snapshot, findings: &mut Vec<Finding>) {
     now.progress.iter().for_each(|progress| topics.entry(&progress.topic).or_default().push(progress));
     for (topic, partitions) in topics {
         findings.extend(check_given_up(now, share, topic, &partitions));
+        findings.extend(check_postponed(now, topic, &partitions));
         findings.extend(check_skipped(now, topic, &partitions));
         findings.extend(check_copies(now, topic, &partitions));
     }
@@ -124,6 +125,27 @@ fn check_given_up(
         ),
     };
     Some(Finding { weight: if is_recent_loss { Severity::Stuck } else { Severity::Note }, what, todo })
+}
+
+fn check_postponed(now: &Snapshot, topic: &str, partitions: &[&GroupProgress]) -> Option<Finding> {
+    let waiting =
+        || partitions.iter().filter_map(|progress| now.in_flight(progress)).filter(|it| it.postponed > 0);
+    let records: u64 = waiting().map(|it| it.postponed).sum();
+    if records == 0 {
+        return None;
+    }
+    let mut what =
+        format!("the handlers have postponed {} of {topic} after a failure", counted(records, "record"));
+    let mut weight = Severity::Note;
+    if waiting().any(|it| it.is_at_lock_limit) {
+        what += ", and new records wait at the lock limit";
+        weight = Severity::Slow;
+    }
+    Some(Finding {
+        weight,
+        what,
+        todo: "the members' logs have the errors; the records run again after their back-off".to_owned(),
+    })
 }
 
 fn check_skipped(now: &Snapshot, topic: &str, partitions: &[&GroupProgress]) -> Option<Finding> {
@@ -186,8 +208,7 @@ fn check_oldest_record(
     let in_flight = now.in_flight(progress)?;
     let held = in_flight.oldest.as_ref()?;
     // If the members hold other records and acknowledge some, they still have work.
-    let is_stopped =
-        in_flight.acquired < Some(in_flight.finished) || time_since_commit(progress, now) >= COMMIT_AGE_MAX;
+    let is_stopped = time_since_commit(progress, now) >= COMMIT_AGE_MAX;
     let weight = match (is_held_at_limit(in_flight), held.held_for >= COMMIT_AGE_MAX) {
         (true, true) if is_stopped => Severity::Stuck,
         (true, _) => Severity::Slow,
@@ -219,10 +240,13 @@ fn check_oldest_record(
 
 /// Whether records of a subscribed topic have been available for a while, and no member has acquired one.
 fn is_unfetched(now: &Snapshot, progress: &GroupProgress) -> bool {
-    progress.log.as_ref().is_ok_and(|log| log.lag > 0 && log.behind >= Some(COMMIT_AGE_MAX))
-        && now
-            .in_flight(progress)
-            .is_none_or(|it| it.acquired.unwrap_or(0) == 0 && it.dead_letter_error.is_none())
+    let postponed = now.in_flight(progress).map_or(0, |it| it.postponed);
+    progress.log.as_ref().is_ok_and(|log| log.lag > postponed && log.behind >= Some(COMMIT_AGE_MAX))
+        && now.in_flight(progress).is_none_or(|it| {
+            it.acquired.unwrap_or(0) == 0
+                && it.dead_letter_error.is_none()
+                && !(it.is_at_lock_limit && postponed > 0)
+        })
         && time_since_commit(progress, now) >= COMMIT_AGE_MAX
         && now.group.summary.topics.contains(&progress.topic)
         && !waits_for_transaction(now, progress)
@@ -320,6 +344,14 @@ mod tests {
             found(|it| it.copies_refused_for = Some("tuner".into())),
             note("dead letters get no copies of records, because tuner set them up and may not read flights")
         );
+    }
+
+    #[test]
+    fn postponed_records_are_not_blamed_on_members_that_do_not_fetch() {
+        let what = "the handlers have postponed 493 records of flights after a failure";
+        assert_eq!(findings(|it| it.postponed = 493), [(Severity::Note, what.to_owned())]);
+        let at_limit = findings(|it| (it.postponed, it.is_at_lock_limit) = (100, true));
+        assert_eq!(Vec::from_iter(at_limit.iter().map(|(weight, _)| *weight)), [Severity::Slow]);
     }
 
     /// Offsets 2 to 4 are finished, and the log has offsets 3 to 5.
