@@ -911,9 +911,9 @@ pub struct DeadLettersRequest {
     pub partition: u32,
     #[prost(bytes = "bytes", tag = "3")]
     pub batch: ::prost::bytes::Bytes,
-    /// If it is not empty, the leader appends only once the topic lists this origin in its own metadata.
-    #[prost(string, tag = "4")]
-    pub origin: ::prost::alloc::string::String,
+    /// The leader appends only once the topic lists these origins in the leader's own metadata.
+    #[prost(string, repeated, tag = "4")]
+    pub origins: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DeadLettersResponse {

@@ -1765,9 +1765,6 @@ pub struct ShareSettings {
     pub can_renew: bool,
     #[prost(bool, tag = "4")]
     pub has_dead_letter_topic: bool,
-    /// Always true. The previous release ignores the pause of a released record.
-    #[prost(bool, tag = "5")]
-    pub can_postpone: bool,
 }
 /// The broker applies the fields in this order.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -381,7 +381,7 @@ pub(crate) async fn reset(caller: &Caller, reset: ResetOffsets, as_share_group: 
     }
 }
 
-/// Gives a group the settings of a new share group, if a reset is about to create it. The reset reports why it cannot.
+/// Gives a group the settings of a new share group, if a reset is about to create it. It ignores errors that the reset will report.
 pub(crate) async fn set_up_share_group(caller: &Caller, name: &str) -> Result<()> {
     if group_name::check(name).is_err()
         || !access::is_allowed(&caller.image(), caller.requester(), Operation::Alter, Resource::Group(name))

@@ -8,7 +8,6 @@ use quire_engine::controller::image::Topic;
 use quire_engine::controller::{AlterTopic, Controller, CreateTopic, Image, Request, Response};
 use quire_engine::machine::ReplicatedMachine;
 use quire_host::metadata_log::ProposeError;
-use quire_protocol::dead_letter::ORIGINS_SETTING;
 use quire_protocol::{BrokerId, ErrorCode, Timestamp, TopicId, limits};
 use quire_shard::error::{RequestError, unexpected_response};
 use tokio::time::timeout;
@@ -103,13 +102,6 @@ fn check_alteration(caller: &Caller, alter: &AlterTopic) -> Result<(), RequestEr
     if alter.partitions.is_some() {
         access::authorize(caller, Operation::Alter, topic)?;
         internal_topics::check(caller, &alter.name, TopicChange::AddPartitions)?;
-    }
-    // A user who could shorten the list of origins could read the letters of those topics.
-    if alter.set_config.keys().chain(&alter.unset_config).any(|key| key == ORIGINS_SETTING) {
-        let image = caller.image();
-        for origin in image.topic_named(&alter.name).into_iter().flat_map(|topic| topic.letter_origins()) {
-            access::authorize(caller, Operation::Read, Resource::Topic(origin))?;
-        }
     }
     let set = alter.set_config.iter().map(|(key, value)| (key, Some(value.as_str())));
     set.chain(alter.unset_config.iter().map(|key| (key, None))).try_for_each(|(key, value)| {

@@ -20,7 +20,7 @@ use quire_protocol::rpc::peer::{DeadLettersRequest, DeadLettersResponse, request
 use quire_protocol::topic_config::archive::is_on;
 use quire_protocol::transaction::IsolationLevel;
 use quire_protocol::{
-    ErrorCode, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition, limits, sentence,
+    CollectBTree, ErrorCode, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition, limits, sentence,
 };
 use quire_shard::Partitions;
 use quire_shard::error::{RequestError, Result};
@@ -52,8 +52,8 @@ pub(crate) struct Destination {
     source: Arc<Topic>,
     partition: PartitionIndex,
     isolation: IsolationLevel,
-    /// Whether only the readers of `source` may read the letters.
-    is_guarded: bool,
+    /// The topics that a reader of the letters must be allowed to read.
+    origins: Vec<String>,
     pub(super) takes_copies: bool,
 }
 
@@ -78,11 +78,11 @@ impl DeadLetters {
                     return failure(ErrorCode::InvalidRequest, "the topic id is malformed");
                 };
                 let is_listed =
-                    images.borrow().topic(topic).is_some_and(|topic| has_origin(topic, &request.origin));
-                if !request.origin.is_empty() && !is_listed {
+                    images.borrow().topic(topic).is_some_and(|topic| lists_origins(topic, &request.origins));
+                if !request.origins.is_empty() && !is_listed {
                     return failure(
                         ErrorCode::Unavailable,
-                        "the topic does not list the origin of the letters yet",
+                        "the topic does not list the origins of the letters yet",
                     );
                 }
 
@@ -121,7 +121,10 @@ impl DeadLetters {
         let takes_copies = config.copies_record && self.may_copy(&image, group, &source.name);
 
         let known = find_topic(&image, config)?;
-        if is_guarded && !known.is_some_and(|topic| has_origin(topic, &source.name)) {
+        // Letters of letters have the records of the source's own origins too.
+        let all_origins = source.letter_origins().chain([&*source.name]).map(str::to_owned);
+        let origins = if is_guarded { all_origins.collect() } else { Vec::new() };
+        if is_guarded && !known.is_some_and(|topic| lists_origins(topic, &origins)) {
             metadata
                 .propose(Request::PrepareDeadLetters {
                     group: group.to_owned(),
@@ -138,7 +141,7 @@ impl DeadLetters {
             source,
             partition: origin.partition,
             isolation: config.isolation,
-            is_guarded,
+            origins,
             takes_copies,
         })
     }
@@ -171,12 +174,11 @@ impl DeadLetters {
         let (batch, end) = built.await.map_err(|_| RequestError::shutting_down())?;
 
         let partition = destination.partition.0 % topic.partitions.len() as u32;
-        let origin = if destination.is_guarded { source.name.to_string() } else { String::new() };
         let request = request::Body::DeadLetters(DeadLettersRequest {
             topic_id: topic.id.0.to_vec().into(),
             partition,
             batch,
-            origin,
+            origins: destination.origins.clone(),
         });
         let id = TopicPartition { topic: topic.id, partition: PartitionIndex(partition) };
         let appended =
@@ -229,8 +231,9 @@ fn find_topic<'a>(image: &'a Image, config: &ShareConfig) -> Result<Option<&'a A
     Err(RequestError::new(ErrorCode::NotPossible, format!("topic {name:?} {why}")))
 }
 
-fn has_origin(topic: &Topic, origin: &str) -> bool {
-    topic.letter_origins().any(|listed| listed == origin)
+fn lists_origins(topic: &Topic, origins: &[String]) -> bool {
+    let listed = topic.letter_origins().collect_set();
+    origins.iter().all(|origin| listed.contains(origin.as_str()))
 }
 
 impl LetterBatch {

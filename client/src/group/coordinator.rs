@@ -109,7 +109,12 @@ impl Coordinator {
         let lost = |why: &str| Error::ConnectionLost { address: format!("broker {broker}"), why: why.into() };
         let sending = async {
             let connection = metadata.try_broker(broker).await?;
-            connection.ok_or_else(|| lost("it was removed from the cluster"))?.rpc(what, body).await
+            let connection = connection.ok_or_else(|| lost("it was removed from the cluster"))?;
+            if matches!(&body, request::Body::ShareHeartbeat(heartbeat) if heartbeat.member_epoch == 0) {
+                // The group may have moved to an upgraded broker by the next attempt.
+                connection.check_keeps_jobs().inspect_err(|_| *lock(&self.known) = None)?;
+            }
+            connection.rpc(what, body).await
         };
         let response = tokio::select! {
             biased;

@@ -243,12 +243,6 @@ impl Driver {
 
     fn on_link_event(&mut self, now: Instant, broker: BrokerId, event: LinkEvent) {
         match event {
-            // Without pauses, a short outage would use up all attempts of every job.
-            LinkEvent::Opened(settings) if !settings.can_postpone => {
-                let why =
-                    format!("broker {broker} runs an older release, and the member waits for its upgrade");
-                self.on_link_failed(now, broker, Error::broker(ErrorCode::Unavailable, why));
-            }
             LinkEvent::Opened(settings) => self.scheduler.on_opened(now, broker, settings),
             LinkEvent::Fetched(response, batches) => {
                 if let Err(why) = self.on_fetched(now, broker, response, batches) {

@@ -7,8 +7,8 @@ use crate::quantity::Unit;
 
 /// The longest value of a noted setting (bytes).
 pub const NOTED_VALUE_BYTES_MAX: usize = 1024;
-/// The longest list of throttled replicas (bytes): the longest text in Kafka's protocol.
-const REPLICA_LIST_BYTES_MAX: usize = i16::MAX as usize;
+/// The longest list of throttled replicas or of origins (bytes): the longest text in Kafka's protocol.
+const LIST_BYTES_MAX: usize = i16::MAX as usize;
 
 /// One topic setting.
 #[derive(Debug, Clone, Copy)]
@@ -165,7 +165,8 @@ impl Setting {
             value: value.chars().take(64).collect(),
             expected,
         };
-        let max = if values == Values::Replicas { REPLICA_LIST_BYTES_MAX } else { NOTED_VALUE_BYTES_MAX };
+        let is_list = values == Values::Replicas || self.name == crate::dead_letter::ORIGINS_SETTING;
+        let max = if is_list { LIST_BYTES_MAX } else { NOTED_VALUE_BYTES_MAX };
         if value.len() > max {
             return Err(invalid(format!("at most {max} bytes")));
         }

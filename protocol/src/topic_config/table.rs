@@ -54,7 +54,7 @@ pub const SETTINGS: &[Setting] = &[
     noted(dead_letter::ORIGINS_SETTING, "", Values::Text)
         .effect(Effect::Always)
         .doc("The topics whose records this topic's dead letters have. Only a user who may read all of them can read this topic. \
-              The brokers maintain the list in the dead-letter topics that they create.")
+              The brokers maintain the list in the dead-letter topics that they create. No change can remove a topic from it.")
         .kafka(InKafka::Absent),
     parsed(
         "delete.retention.ms",

@@ -396,7 +396,7 @@ fn dead_letters_show_no_record_to_a_user_who_may_not_read_their_origins() {
     assert!(refusal.contains("records of \"salaries\""), "{refusal}");
     home.expect_failure(
         &words(&format!("topic alter flights --config dead.letter.origins=mails {operator}")),
-        4,
+        1,
     );
 
     run(&home, "acl add operator consume --topic salaries");

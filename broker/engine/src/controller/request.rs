@@ -358,7 +358,7 @@ pub struct CreateTopic {
     pub validate_only: bool,
     /// The user whose quota the partitions count against; `None` for the brokers' own topics.
     pub creator: Option<Arc<str>>,
-    /// Whether a client's request for metadata creates the topic.
+    /// Whether no user has asked for the topic: a client's request for metadata, or a first dead letter, creates it.
     pub is_automatic: bool,
 }
 

@@ -24,12 +24,22 @@ pub struct Acknowledgement {
     pub pause: Duration,
     /// The text for the records' dead letters, if they get any.
     pub error: Option<Arc<str>>,
+    /// Whether the member may have sent a part of it before, to an earlier leader. Finished records are then no error, and a record
+    /// that the member does not hold fails the call without keeping the others from their results.
+    pub may_be_repeated: bool,
 }
 
 impl Acknowledgement {
     /// Returns a decision without a pause and without an error, as Kafka's clients send it.
     pub fn new(offsets: Range<Offset>, kind: AcknowledgeKind) -> Acknowledgement {
-        Acknowledgement { first: offsets.start, end: offsets.end, kind, pause: Duration::ZERO, error: None }
+        Acknowledgement {
+            first: offsets.start,
+            end: offsets.end,
+            kind,
+            pause: Duration::ZERO,
+            error: None,
+            may_be_repeated: false,
+        }
     }
 }
 
@@ -72,7 +82,8 @@ pub enum AcknowledgeError {
 }
 
 impl<M: Clone + PartialEq> SharePartition<M> {
-    /// Applies all acknowledgements or none. They succeed once the returned revision [is committed](Self::is_committed),
+    /// Applies all acknowledgements or none, unless they [may be repeated](Acknowledgement::may_be_repeated).
+    /// They succeed once the returned revision [is committed](Self::is_committed),
     /// which it may be already. Offsets below the start offset or the log start are ignored.
     ///
     /// It first expires overdue locks, so the state can also change when it fails.
@@ -86,7 +97,8 @@ impl<M: Clone + PartialEq> SharePartition<M> {
         let mut changes = Vec::with_capacity(acknowledgements.len());
         let mut previous_end = Offset::ZERO;
         let mut given_up = 0;
-        for &Acknowledgement { first, end, kind, pause, ref error } in acknowledgements {
+        let mut not_held = None;
+        for &Acknowledgement { first, end, kind, pause, ref error, may_be_repeated } in acknowledgements {
             if first < previous_end || end <= first {
                 return Err(AcknowledgeError::Unordered);
             }
@@ -102,6 +114,11 @@ impl<M: Clone + PartialEq> SharePartition<M> {
                         (*earlier, holder, *since)
                     }
                     Phase::Finished if kind == AcknowledgeKind::Gap => continue,
+                    Phase::Finished | Phase::Rejected { .. } if may_be_repeated => continue,
+                    _ if may_be_repeated => {
+                        not_held.get_or_insert(part.start);
+                        continue;
+                    }
                     _ => return Err(AcknowledgeError::NotHeld(part.start)),
                 };
 
@@ -139,7 +156,7 @@ impl<M: Clone + PartialEq> SharePartition<M> {
         self.given_up += given_up;
         self.apply(changes);
         // An ignored offset also waits for this revision, because the start offset that passed it may not be committed.
-        Ok(self.revision)
+        not_held.map_or(Ok(self.revision), |offset| Err(AcknowledgeError::NotHeld(offset)))
     }
 
     /// Releases the records of a member whose session has ended, and returns their number.

@@ -19,7 +19,7 @@ use crate::handlers::topics;
 /// The settings that a member can state. It needs no permission to change the group's settings for them.
 const STATABLE: [&str; 3] = [keys::OFFSET_RESET, keys::DELIVERY_LIMIT, keys::DEAD_LETTER_TOPIC];
 
-/// Gives a group that is about to be created its settings, except those that a user has made. The caller may join or reset the group.
+/// Gives a group that is about to be created its settings, except those that a user has set. The caller may join or reset the group.
 pub(crate) async fn set_up(caller: &Caller, group: &str, stated: &Overrides) -> Result<()> {
     let image = caller.image();
     if let Some(topic) = stated.get(keys::DEAD_LETTER_TOPIC) {
@@ -41,10 +41,10 @@ pub(crate) async fn set_up(caller: &Caller, group: &str, stated: &Overrides) -> 
     wanted.retain(|(name, _)| !before.contains_key(*name));
 
     let mut set = Overrides::from_iter(wanted.into_iter().map(|(name, value)| (name.to_owned(), value)));
-    let is_open = |name: &str| {
+    let is_undecided = |name: &str| {
         !before.contains_key(name) || image.automatic_settings(group).any(|automatic| automatic == name)
     };
-    set.extend(stated.clone().into_iter().filter(|(name, _)| is_open(name)));
+    set.extend(stated.clone().into_iter().filter(|(name, _)| is_undecided(name)));
     change(caller, ChangeGroupConfig { group: group.to_owned(), set, ..ChangeGroupConfig::default() }).await
 }
 
@@ -130,11 +130,13 @@ fn default_topic(caller: &Caller, image: &Image, group: &str) -> String {
             .filter(|name| name.starts_with(&stem)),
     );
     let is_usable = |name: &String| {
-        let may_write =
-            || access::is_allowed(image, caller.requester(), Operation::Write, Resource::Topic(name));
+        let (requester, resource) = (caller.requester(), Resource::Topic(name));
         let takes_letters = image.topic_named(name).is_none_or(|topic| {
+            // A group that was deleted has left its topic, whose origins the caller may read.
+            let is_left_over = topic.letter_origins().next().is_some()
+                && image.origin_barring(requester, Operation::Read, resource).is_none();
             is_on(&topic.notes.inert, TOPIC_SETTING)
-                && (topic.letter_origins().next().is_some() || may_write())
+                && (is_left_over || access::is_allowed(image, requester, Operation::Write, resource))
         });
         takes_letters && !taken.contains(&name)
     };

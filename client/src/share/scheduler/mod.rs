@@ -422,12 +422,12 @@ impl Scheduler {
         let partition = acquired.id;
         let records = std::mem::take(&mut acquired.records);
         self.confirm_route(now, partition, broker);
-        let adopted = self.adopted_offsets(&acquired);
+        let kept = self.offsets_from_earlier_leaders(&acquired);
         // If the member has one of the other records already, its earlier lock has ended.
         self.lose_locks(|lock| {
             lock.partition == partition
                 && acquired.delivery_of(lock.offset).is_some()
-                && !adopted.contains(&lock.offset)
+                && !kept.contains(&lock.offset)
         });
 
         let delivery_of =
@@ -447,7 +447,7 @@ impl Scheduler {
             });
         }
 
-        for attempt in records.into_iter().filter(|(record, _)| !adopted.contains(&record.offset)) {
+        for attempt in records.into_iter().filter(|(record, _)| !kept.contains(&record.offset)) {
             let offset = attempt.0.offset;
             let lock =
                 Lock { partition, offset, delivery: delivery_of(offset), bytes: record_bytes(&attempt.0) };
@@ -591,7 +591,11 @@ impl Scheduler {
     fn serve_session(&mut self, now: Instant, broker: BrokerId, fetch: Option<(usize, Duration)>) {
         let session = &self.sessions[&broker];
         let is_idle = session.partition_count() == 0 && session.pending().next().is_none();
-        if is_idle && session.requested == 0 && self.locks_at(broker).next().is_none() {
+        if is_idle
+            && session.requested == 0
+            && self.locks_at(broker).next().is_none()
+            && !self.may_get_repeats(broker)
+        {
             self.sessions.remove(&broker);
             self.routes.retain(|_, route| route.broker != broker);
             return self.actions.push(Action::Close(broker));

@@ -2,7 +2,7 @@
 //!
 //! A partition's *route* is the broker that gets its acknowledgements. If that broker fails or no longer leads, the handlers continue,
 //! and their results wait until the route has moved to the next leader. That leader accepts them unless it has delivered the records
-//! again. The member gives its records up if no leader confirms anything for as long as a lock lasts.
+//! again. The member abandons its locks if no leader confirms anything for as long as a lock lasts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -54,7 +54,7 @@ impl Scheduler {
         }
     }
 
-    /// Gives up the records of a broker whose session has failed for good.
+    /// Abandons the locks at a broker whose session has failed permanently.
     pub(in crate::share) fn abandon_broker(&mut self, broker: BrokerId) {
         for partition in self.partitions_routed_to(broker) {
             self.abandon_partition(partition);
@@ -69,13 +69,19 @@ impl Scheduler {
             .collect()
     }
 
-    /// Notes that the broker has just delivered records of the partition.
+    /// Whether an acknowledgement in flight at another broker would come to this one if it failed.
+    pub(super) fn may_get_repeats(&self, broker: BrokerId) -> bool {
+        let mut pending = self.sessions.values().flat_map(Session::pending);
+        pending.any(|pending| self.routes.get(&pending.partition).is_some_and(|route| route.broker == broker))
+    }
+
+    /// Routes the partition to the broker that has just delivered its records.
     pub(super) fn confirm_route(&mut self, now: Instant, partition: TopicPartition, broker: BrokerId) {
         self.move_route(now, partition, broker);
         self.routes.insert(partition, Route { broker, failing_since: None });
     }
 
-    /// Sends an acknowledgement again after a pause. Returns `false` if the member has given the partition's records up.
+    /// Sends an acknowledgement again after a pause. Returns `false` if the member has abandoned the partition's locks.
     pub(super) fn repeat_later(&mut self, now: Instant, broker: BrokerId, refused: &Acknowledgement) -> bool {
         self.on_partition_failed(now, broker, refused.partition);
         let Some(route) = self.routes.get(&refused.partition) else { return false };
@@ -92,27 +98,27 @@ impl Scheduler {
 
     /// Returns the offsets of a fetched partition that the member still has from an earlier leader. They do not start again: their
     /// results apply to the new locks. Those results name the earlier epoch, so the leader refuses them if the log has changed.
-    pub(super) fn adopted_offsets(&self, acquired: &AcquiredPartition) -> BTreeSet<Offset> {
-        let mut adopted = BTreeSet::new();
+    pub(super) fn offsets_from_earlier_leaders(&self, acquired: &AcquiredPartition) -> BTreeSet<Offset> {
+        let mut kept = BTreeSet::new();
         let Some(epoch) = acquired.offsets.first().map(|(_, delivery)| delivery.leader_epoch) else {
-            return adopted;
+            return kept;
         };
 
         let running = self.jobs.values().flat_map(|job| job.locks.iter().flatten());
         let earlier =
             running.filter(|lock| lock.partition == acquired.id && lock.delivery.leader_epoch < epoch);
-        adopted.extend(earlier.map(|lock| lock.offset));
+        kept.extend(earlier.map(|lock| lock.offset));
 
         let pending = self.sessions.values().flat_map(Session::pending);
         let earlier = pending
             .filter(|pending| pending.partition == acquired.id && pending.delivery.leader_epoch < epoch);
         for decided in earlier.filter(|pending| pending.decision != Decision::Renew) {
-            adopted.extend((decided.offsets.start.0..decided.offsets.end.0).map(Offset));
+            kept.extend((decided.offsets.start.0..decided.offsets.end.0).map(Offset));
         }
-        adopted
+        kept
     }
 
-    /// Gives up the records of the partitions whose locks have expired meanwhile.
+    /// Abandons the locks that have expired while their routes were failing.
     pub(super) fn expire_routes(&mut self, now: Instant) {
         let expired = Vec::from_iter(self.route_deadlines().filter(|(_, deadline)| *deadline <= now));
         for (partition, _) in expired {

@@ -194,8 +194,10 @@ impl Acknowledgement {
     }
 
     fn try_extend(&mut self, next: &Acknowledgement) -> bool {
-        let follows = (self.partition, self.offsets.end, self.delivery, &self.decision)
-            == (next.partition, next.offsets.start, next.delivery, &next.decision);
+        // A refused renewal cancels the handlers of its whole range, so each record has its own.
+        let follows = self.decision != Decision::Renew
+            && (self.partition, self.offsets.end, self.delivery, &self.decision)
+                == (next.partition, next.offsets.start, next.delivery, &next.decision);
         if follows {
             self.offsets.end = next.offsets.end;
         }

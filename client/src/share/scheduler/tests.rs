@@ -11,7 +11,6 @@ const SETTINGS: ShareSettings = ShareSettings {
     lock_duration_ms: 30_000,
     delivery_limit: 5,
     can_renew: true,
-    can_postpone: true,
     has_dead_letter_topic: true,
 };
 

@@ -21,14 +21,14 @@ impl Topic {
 impl Image {
     /// Whether the group's dead-letter topic is guarded, or will be before it gets the group's first letter.
     ///
-    /// A topic that a user has made and named for the group stays as it is, because that user has chosen its readers.
+    /// A topic that a user has made, and has named in the group's settings, stays as it is, because that user has chosen its readers.
     pub fn has_guarded_letters(&self, group: &str) -> bool {
         let Some(name) = self.group_config(group).share.dead_letter_topic else { return false };
         self.topic_named(&name).is_none_or(|topic| topic.letter_origins().next().is_some())
             || self.automatic_settings(group).any(|setting| setting == keys::DEAD_LETTER_TOPIC)
     }
 
-    /// Returns an origin that keeps the requester from this operation on a dead-letter topic.
+    /// If the operation reads a guarded topic, returns an origin that the requester may not read.
     pub fn origin_barring(
         &self,
         requester: Requester,

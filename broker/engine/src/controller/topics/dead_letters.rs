@@ -3,20 +3,20 @@
 use std::collections::BTreeMap;
 
 use quire_protocol::dead_letter::{ORIGINS_SETTING, TOPIC_SETTING};
+use quire_protocol::topic_config::TopicConfigError;
+use quire_protocol::topic_config::values::items;
 use quire_protocol::{CollectBTree, Timestamp, limits};
 
 use super::settings::SettingsBuilder;
 use crate::Random;
+use crate::controller::CreateTopic;
 use crate::controller::features::raise_level;
-use crate::controller::image::Image;
 use crate::controller::image::features::Feature;
 use crate::controller::image::group_configs::OWNER;
 use crate::controller::image::records::Record;
+use crate::controller::image::settings::ConfigNotes;
+use crate::controller::image::{Image, Topic};
 use crate::controller::refusal::Result;
-use crate::controller::{CreateTopic, Refusal};
-
-/// The most bytes of the names of one topic's origins.
-const ORIGINS_BYTES_MAX: usize = 64 * 1024;
 
 /// Makes the group's dead-letter topic ready for copies of the records of `origin`. The controller adds the origin, because two
 /// leaders that each rewrote the list could drop one.
@@ -34,12 +34,6 @@ pub(in crate::controller) fn prepare(
     let inherited =
         image.topic_named(origin).into_iter().chain(existing).flat_map(|topic| topic.letter_origins());
     let origins = Vec::from_iter(inherited.chain([origin]).collect_set()).join(",");
-    if origins.len() > ORIGINS_BYTES_MAX {
-        return Err(Refusal::TooMany {
-            what: "bytes in the names of a dead-letter topic's origins",
-            max: ORIGINS_BYTES_MAX,
-        });
-    }
     let mut config = BTreeMap::from([(ORIGINS_SETTING.to_owned(), origins)]);
 
     let mut records = raise_level(image, Feature::DeadLetterOrigins.level())?;
@@ -72,4 +66,16 @@ pub(in crate::controller) fn prepare(
     };
     records.extend(super::create(image, now, random, topic, None)?.1);
     Ok(records)
+}
+
+/// Refuses settings that drop an origin, because the topic may still have that origin's records.
+pub(super) fn check_origins_kept(topic: &Topic, notes: &ConfigNotes) -> Result<()> {
+    let value = notes.inert.get(ORIGINS_SETTING).map_or("", String::as_str);
+    let kept = items(value).collect_set();
+    if topic.letter_origins().all(|origin| kept.contains(origin)) {
+        return Ok(());
+    }
+    let expected = "a list that keeps every present origin; to admit a reader, grant it the permission to consume the origins".to_owned();
+    Err(TopicConfigError::Value { key: ORIGINS_SETTING, value: value.chars().take(64).collect(), expected }
+        .into())
 }

@@ -111,6 +111,11 @@ fn stored_settings_are_bounded() {
         ("quire.copy.user", &user),
         ("quire.copy.host", &host),
         ("quire.mirrored", ""),
+        (
+            "quire.automatic",
+            &[keys::COPY_RECORD, keys::DEAD_LETTER_TOPIC, keys::OFFSET_RESET, LIMIT, keys::ISOLATION]
+                .join(","),
+        ),
     ]));
     let largest = Record::GroupConfigChanged { group: "g".repeat(limits::GROUP_ID_BYTES_MAX), overrides };
     assert!(largest.encode().len() < limits::GROUP_CONFIG_BYTES_MAX);
@@ -213,6 +218,16 @@ fn first_letter_creates_a_topic_that_lists_every_origin() {
     let origins = |name| Vec::from_iter(image.topic_named(name).expect("it was created").letter_origins());
     assert_eq!([origins("dlq.g"), origins("dlq.repair")], [vec!["a", "b"], vec!["a", "b", "dlq.g"]]);
     assert_eq!(image.level(), Level(7));
+
+    let shortened = AlterTopic {
+        name: "dlq.g".into(),
+        unset_config: vec!["dead.letter.origins".into()],
+        ..AlterTopic::default()
+    };
+    let mut controller = Controller::with_image(Image::clone(&image).into());
+    assert!(
+        controller.decide(Timestamp::NONE, &mut SplitMix64::new(0), Request::AlterTopic(shortened)).is_err()
+    );
 }
 
 #[test]

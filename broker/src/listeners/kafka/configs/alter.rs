@@ -11,6 +11,7 @@ use quire_engine::controller::image::throttles::RATE_NAMES;
 use quire_engine::controller::{AlterTopic, ChangeGroupConfig, check_topic_name};
 use quire_engine::group_config::{describe, keys};
 use quire_protocol::acl::Operation;
+use quire_protocol::dead_letter::{ORIGINS_SETTING, TOPIC_SETTING};
 use quire_protocol::topic_config::{DELETION_PROTECTION, kafka, values};
 use quire_protocol::{BrokerId, CollectBTree};
 
@@ -147,7 +148,11 @@ async fn alter_group(
         }
     }
     if mode.replaces {
-        let all = keys::KEYS.iter().map(|key| key.name.to_owned());
+        // The settings that the group got at its creation are its defaults.
+        let image = client.caller.image();
+        let automatic = image.automatic_settings(name).collect_set();
+        let all =
+            keys::KEYS.iter().filter(|key| !automatic.contains(key.name)).map(|key| key.name.to_owned());
         alter.unset = all.filter(|key| !alter.set.contains_key(key)).collect();
     }
     match mode.validate_only {
@@ -174,13 +179,17 @@ async fn alter_topic(
         }
     }
     // Only the topic's own overrides are unset: an inherited `min.insync.replicas` stays. So does a protection that the
-    // request does not mention.
+    // request does not mention, and so do the settings by which the brokers have made a dead-letter topic.
+    let is_guarded = topic.letter_origins().next().is_some();
+    let is_kept = |name: &str| {
+        name == DELETION_PROTECTION || (is_guarded && [TOPIC_SETTING, ORIGINS_SETTING].contains(&name))
+    };
     let own = entries
         .iter()
         .filter(|entry| entry.source == SOURCE_TOPIC && !alter.set_config.contains_key(entry.name));
     alter.unset_config = own
         .map(|entry| entry.name.to_owned())
-        .filter(|name| (mode.replaces && name != DELETION_PROTECTION) || deleted.contains(name))
+        .filter(|name| (mode.replaces && !is_kept(name)) || deleted.contains(name))
         .collect();
     // Without a cluster default, an unset `min.insync.replicas` would be 1. It gets a new topic's value.
     let defaults = image.topic_defaults();

@@ -125,6 +125,7 @@ fn decode_acknowledgement(
     let error = &sent.error[..sent.error.floor_char_boundary(ERROR_BYTES_MAX)];
     let acknowledgement = Acknowledgement {
         pause: Duration::from_millis(sent.pause_ms.into()),
+        may_be_repeated: sent.deliveries > 0 && kind != AcknowledgeKind::Renew,
         error: (!error.is_empty()).then(|| error.into()),
         ..Acknowledgement::new(Offset(sent.first)..Offset(sent.end), kind)
     };

@@ -78,7 +78,6 @@ pub(super) fn encode_settings(caller: &Caller, group: &str) -> ShareSettings {
         lock_duration_ms: config.lock_duration.as_millis() as u32,
         delivery_limit: config.delivery_limit.into(),
         can_renew: config.can_renew,
-        can_postpone: true,
         has_dead_letter_topic: config.dead_letter_topic.is_some(),
     }
 }

@@ -148,3 +148,17 @@ fn next_leader_accepts_a_result_unless_the_record_was_delivered_again() {
     assert!(!queue.accept_earlier(50_000..50_001, 2), "the state must stay bounded");
     assert_eq!(queue.fetch('B', exactly(5)), [(1..2, 2), (2..5, 1), (6..7, 1)]);
 }
+
+#[test]
+fn repeated_acceptance_finishes_every_record_that_the_member_holds() {
+    let mut queue = Queue::new(ShareConfig::default(), 10);
+    queue.fetch('A', exactly(4));
+    queue.fetch('B', exactly(1));
+    queue.fetch('A', exactly(1));
+    queue.acknowledge('A', &[(1..2, Accept)]);
+    for (offsets, expected) in [(1..3, Ok(())), (3..6, Err(AcknowledgeError::NotHeld(Offset(4))))] {
+        let repeated = Acknowledgement { may_be_repeated: true, ..acknowledgement(offsets, Accept) };
+        assert_eq!(queue.partition.acknowledge(queue.now, &'A', &[repeated]).map(drop), expected);
+    }
+    assert_eq!(queue.partition.lag(Offset(6)), 2);
+}
