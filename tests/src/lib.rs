@@ -22,17 +22,17 @@ pub struct EventSourcingDoctests;
 #[doc = include_str!("../../docs/rust.md")]
 pub struct RustGuideDoctests;
 
-/// Runs the examples of docs/share-groups.md as doctests.
+/// Runs the examples of docs/queues.md as doctests.
 #[cfg(doctest)]
-#[doc = include_str!("../../docs/share-groups.md")]
-pub struct ShareGroupsPage;
+#[doc = include_str!("../../docs/queues.md")]
+pub struct QueuesPage;
 
 /// Runs the examples of docs/transactions.md as doctests.
 #[cfg(doctest)]
 #[doc = include_str!("../../docs/transactions.md")]
 pub struct TransactionsPage;
 
-/// Runs the examples of docs/workers.md as doctests.
+/// Runs the examples of docs/streams.md as doctests.
 #[cfg(doctest)]
-#[doc = include_str!("../../docs/workers.md")]
-pub struct WorkersPage;
+#[doc = include_str!("../../docs/streams.md")]
+pub struct StreamsPage;
