@@ -13,7 +13,8 @@ use super::buffer::FetchBuffers;
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ConsumerStats {
-    /// Records returned since the consumer was built. A record that is returned again counts again.
+    /// Records returned since the consumer was built. A record that is returned again counts again. A group's timed batch counts its
+    /// records while it collects them.
     pub received: u64,
     /// Offsets between the consumer's positions and the high watermarks, over the partitions that it has now. A high watermark
     /// may be as old as the last records fetched.

@@ -1,21 +1,28 @@
 //! Batches of a group's records.
 
-use std::collections::BTreeSet;
-use std::pin::pin;
+use std::collections::{BTreeMap, VecDeque};
+use std::pin::{Pin, pin};
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
-use quire_protocol::TopicPartition;
+use quire_protocol::{Offset, TopicPartition};
+use tokio::time::Sleep;
 
+use crate::clock::bounded;
 use crate::consumer::{ConsumeError, ConsumedRecord};
 
-use super::GroupConsumer;
 use super::task::Event;
+use super::{FetchedRecord, GroupConsumer};
 
-/// Records that the application has not received yet. Dropping them makes the consumer read them again.
-struct OpenBatch<'a> {
-    consumer: &'a mut GroupConsumer,
-    records: Vec<ConsumedRecord>,
+/// The records that [`GroupConsumer::next_batch_within`] has collected, and that the application has not received yet.
+///
+/// The batch belongs to the consumer and not to the call, because a `select!` can drop every call before the batch is due. The
+/// partitions are read beyond these records, so a partition's first record here is its position for commits and for the lag.
+#[derive(Debug, Default)]
+pub(super) struct OpenBatch {
+    records: VecDeque<FetchedRecord>,
+    /// When the first record was collected.
+    opened_at: Option<tokio::time::Instant>,
 }
 
 impl GroupConsumer {
@@ -33,7 +40,8 @@ impl GroupConsumer {
     /// As [`GroupConsumer::next_batch`], but waits for more records until the batch has `records_max`, or until `wait_max` has passed
     /// since its first record. A rebalance ends the batch early.
     ///
-    /// No record is lost when the future is dropped, but the next call starts the batch and its time again.
+    /// Cancel-safe: if the future is dropped, the next call continues the batch and its time. Every other way to receive returns the
+    /// batch's records first. No commit includes them before they are returned.
     ///
     /// # Errors
     /// As [`GroupConsumer::next_batch`].
@@ -42,87 +50,146 @@ impl GroupConsumer {
         records_max: usize,
         wait_max: Duration,
     ) -> Result<Vec<ConsumedRecord>, ConsumeError> {
-        loop {
-            let records = self.next_batch(records_max).await?;
-            let mut batch = OpenBatch { consumer: self, records };
-            let mut due = pin!(tokio::time::sleep(crate::clock::bounded(wait_max)));
-            std::future::poll_fn(|context| match batch.poll_end(context, records_max) {
-                Poll::Ready(()) => Poll::Ready(()),
-                Poll::Pending => due.as_mut().poll(context),
-            })
-            .await;
+        let (records_max, wait_max) = (records_max.max(1), bounded(wait_max));
+        let mut timer = pin!(tokio::time::sleep(wait_max));
+        std::future::poll_fn(|context| self.poll_batch_within(context, records_max, wait_max, timer.as_mut()))
+            .await
+    }
 
-            // Other members may be reading the records of a fenced member.
-            if !batch.consumer.session.has_ended(batch.consumer.transactional.incarnation, Instant::now()) {
-                return Ok(std::mem::take(&mut batch.records));
-            }
-        }
+    /// Stops reading a partition until it is resumed, which continues at its first record that was not returned.
+    pub(super) fn pause_partition(&mut self, id: TopicPartition) -> bool {
+        let is_assigned = self.assigned.pause(id);
+        self.rewind_open_batch(id);
+        is_assigned
     }
 
     /// Handles no event after the first record, because a revocation would release records that are not processed yet.
-    pub(super) fn poll_batch(
+    fn poll_batch(
         &mut self,
         context: &mut Context<'_>,
         records_max: usize,
     ) -> Poll<Result<Vec<ConsumedRecord>, ConsumeError>> {
         let mut batch = vec![ready!(self.poll_record(context))?];
-        self.extend_batch(context, &mut batch, records_max);
+        while batch.len() < records_max
+            && let Some(fetched) = self.open_batch.pop().or_else(|| self.take_arrived(context))
+        {
+            batch.push(self.deliver(fetched));
+        }
         Poll::Ready(Ok(batch))
     }
 
-    fn extend_batch(
+    fn poll_batch_within(
         &mut self,
         context: &mut Context<'_>,
-        batch: &mut Vec<ConsumedRecord>,
         records_max: usize,
-    ) {
-        while batch.len() < records_max && self.deferred_error.is_none() {
-            match self.assigned.poll_next(context) {
-                Poll::Ready(Ok((id, reached, record))) => {
-                    self.track_delivery(id, reached, &record);
-                    batch.push(record);
+        wait_max: Duration,
+        mut timer: Pin<&mut Sleep>,
+    ) -> Poll<Result<Vec<ConsumedRecord>, ConsumeError>> {
+        loop {
+            // A paused member keeps its open batch, and follows rebalances meanwhile.
+            if self.open_batch.records.is_empty() || self.is_paused {
+                let first = ready!(self.poll_undelivered(context))?;
+                self.open_batch.open(first);
+            }
+
+            let due = self.open_batch.opened_at.expect("the batch is open") + wait_max;
+            if self.poll_batch_end(context, records_max).is_pending() && tokio::time::Instant::now() < due {
+                if timer.deadline() != due {
+                    timer.as_mut().reset(due);
                 }
-                Poll::Ready(Err(error)) => self.deferred_error = Some(error),
-                Poll::Pending => break,
+                self.start_waiting(context);
+                ready!(timer.as_mut().poll(context));
+            }
+
+            if !self.session.has_ended(self.transactional.incarnation, Instant::now()) {
+                let count = self.open_batch.records.len().min(records_max);
+                let mut batch = Vec::with_capacity(count);
+                while batch.len() < count
+                    && let Some(fetched) = self.open_batch.pop()
+                {
+                    batch.push(self.deliver(fetched));
+                }
+                return Poll::Ready(Ok(batch));
+            }
+
+            // Other members may be reading the records of a fenced member.
+            for id in self.open_batch.first_offsets().into_keys() {
+                self.rewind_open_batch(id);
             }
         }
     }
-}
 
-impl OpenBatch<'_> {
     /// Adds the records that have arrived. Is ready if the batch is full, or an error or an event must be handled behind it.
-    fn poll_end(&mut self, context: &mut Context<'_>, records_max: usize) -> Poll<()> {
-        let consumer = &mut *self.consumer;
-        consumer.polls.record_poll(Instant::now());
-        consumer.poll_timer.poll(context);
-        while let Poll::Ready(event) = consumer.poll_event(context) {
+    fn poll_batch_end(&mut self, context: &mut Context<'_>, records_max: usize) -> Poll<()> {
+        self.begin_request(Instant::now());
+        while let Poll::Ready(event) = self.poll_event(context) {
             if !matches!(event, Event::SessionDeadline(_) | Event::Take(..)) {
-                consumer.deferred_event = Some(event);
+                self.deferred_event = Some(event);
                 return Poll::Ready(());
             }
-            consumer.on_event(event);
+            self.on_event(event);
+        }
+        if !self.may_be_fenced(Instant::now()) {
+            self.poll_commit(context);
         }
 
-        consumer.extend_batch(context, &mut self.records, records_max);
+        while self.open_batch.records.len() < records_max
+            && let Some(fetched) = self.take_arrived(context)
+        {
+            self.open_batch.records.push_back(fetched);
+        }
         // Revoked partitions that wait for acknowledgements are released between batches.
-        let must_end = consumer.deferred_error.is_some() || !consumer.drains.is_empty();
-        if must_end || self.records.len() >= records_max { Poll::Ready(()) } else { Poll::Pending }
+        let must_end = self.deferred_error.is_some() || !self.drains.is_empty() || self.failure.is_some();
+        if must_end || self.open_batch.records.len() >= records_max { Poll::Ready(()) } else { Poll::Pending }
+    }
+
+    /// Returns a further record for a batch. An error is deferred to the next request.
+    fn take_arrived(&mut self, context: &mut Context<'_>) -> Option<FetchedRecord> {
+        if self.deferred_error.is_some() {
+            return None;
+        }
+        let Poll::Ready(next) = self.assigned.poll_next(context) else { return None };
+        next.map_err(|error| self.deferred_error = Some(error)).ok()
+    }
+
+    /// Removes a partition's records from the open batch, and reads them again.
+    fn rewind_open_batch(&mut self, id: TopicPartition) {
+        let Some(first) = self.open_batch.remove_partition(id) else { return };
+
+        // The partition's next read finds its error again.
+        let partition = Some((&*first.topic, first.partition));
+        self.deferred_error.take_if(|error| super::partition_to_reposition(error) == partition);
+        let position = self.assigned.position_at(id, first.offset);
+        self.assigned.rewind_to_divergence(id, position);
     }
 }
 
-impl Drop for OpenBatch<'_> {
-    fn drop(&mut self) {
-        let mut rewound = BTreeSet::new();
-        for record in &self.records {
-            let id = record.topic_id().map(|topic| TopicPartition { topic, partition: record.partition });
-            let Some(id) = id.filter(|id| rewound.insert(*id)) else { continue };
-
-            // The partition's next read finds its error again.
-            let partition = Some((&*record.topic, record.partition));
-            self.consumer.deferred_error.take_if(|error| super::partition_to_reposition(error) == partition);
-            let position = self.consumer.assigned.position_at(id, record.offset);
-            self.consumer.forget_records_from(id, position);
-            self.consumer.assigned.rewind_to_divergence(id, position);
+impl OpenBatch {
+    /// Returns the offset of each partition's first record.
+    pub(super) fn first_offsets(&self) -> BTreeMap<TopicPartition, Offset> {
+        let mut offsets = BTreeMap::new();
+        for (id, _, record) in &self.records {
+            offsets.entry(*id).or_insert(record.offset);
         }
+        offsets
+    }
+
+    #[inline]
+    pub(super) fn pop(&mut self) -> Option<FetchedRecord> {
+        self.records.pop_front()
+    }
+
+    /// Removes a partition's records, and returns the first.
+    pub(super) fn remove_partition(&mut self, id: TopicPartition) -> Option<ConsumedRecord> {
+        let index = self.records.iter().position(|(of_record, ..)| *of_record == id)?;
+        let (_, _, first) = self.records.remove(index)?;
+        self.records.retain(|(of_record, ..)| *of_record != id);
+        Some(first)
+    }
+
+    fn open(&mut self, first: FetchedRecord) {
+        debug_assert!(self.records.is_empty(), "a paused member fetches no record");
+        self.opened_at = Some(tokio::time::Instant::now());
+        self.records.push_back(first);
     }
 }

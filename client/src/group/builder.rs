@@ -21,6 +21,7 @@ use crate::streams::consume_streams_max;
 
 use super::coordinator::Coordinator;
 use super::membership::{Membership, Settings};
+use super::missing_topics::MissingTopics;
 use super::pattern::TopicPattern;
 use super::polls::PollTracker;
 use super::preparing::StartOffsetLookup;
@@ -391,7 +392,7 @@ impl GroupConsumerBuilder {
     }
 
     /// Starts joining the group, also for topics that do not exist yet. Records follow once partitions are
-    /// assigned. If the coordinator rejects the member, the next record is an error.
+    /// assigned. If the coordinator rejects the member, the next record is an error. The log names each missing topic once a minute.
     ///
     /// # Errors
     /// If the group name is invalid, no topic is given, a string has control characters, a duration is
@@ -440,13 +441,18 @@ impl GroupConsumerBuilder {
             lookup,
         };
         let member = random_member_id();
+        let missing_topics = MissingTopics::new(&background.client, &settings);
         let task = Task::new(
             Coordinator::new(background.client.clone(), settings.group.clone()),
             Membership::new(now, settings, member.clone()),
             options,
             link,
         );
-        background.thread.runtime.spawn(task.run(commanded, matched, watch_runtime()));
+        background.thread.runtime.spawn(missing_topics.warn_during(task.run(
+            commanded,
+            matched,
+            watch_runtime(),
+        )));
 
         Ok(GroupConsumer {
             member: member.into(),
@@ -468,6 +474,7 @@ impl GroupConsumerBuilder {
             processed: Default::default(),
             current: Vec::new(),
             held: Default::default(),
+            open_batch: Default::default(),
             deferred_error: None,
             drain_timeout,
             drains: Vec::new(),

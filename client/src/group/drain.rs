@@ -29,7 +29,7 @@ impl GroupConsumer {
             return self.release(incarnation, partitions);
         };
         for id in &partitions {
-            self.assigned.pause(*id);
+            self.pause_partition(*id);
         }
         self.drains.push(Drain { incarnation, partitions, deadline: Box::pin(sleep(timeout)) });
     }

@@ -120,6 +120,7 @@ impl GroupConsumer {
         };
         let revoked: Vec<_> = ids.iter().filter_map(of).collect();
         for id in ids {
+            self.open_batch.remove_partition(*id);
             self.assigned.remove(*id);
         }
         if let (false, Some(listener)) = (revoked.is_empty(), &self.on_revoked) {

@@ -18,6 +18,7 @@ mod events;
 mod held;
 mod member;
 pub(crate) mod membership;
+mod missing_topics;
 mod monitor;
 mod pattern;
 mod polls;
@@ -31,6 +32,7 @@ pub use acks::RecordAcks;
 pub(crate) use builder::random_member_id;
 pub use builder::{Assignor, GroupConsumerBuilder};
 pub(crate) use member::{Member, MemberEvent};
+pub(crate) use missing_topics::MissingTopics;
 pub(crate) use task::{LEAVE_TIMEOUT, encode_offset};
 pub(crate) use transactional::{Revocation, TransformEvent};
 
@@ -49,6 +51,7 @@ use crate::consumer::{AssignedPartitions, ConsumeError, ConsumedRecord, ReadPosi
 use crate::cooperation::TimeSlice;
 use crate::error::Error;
 
+use batch::OpenBatch;
 use builder::{RebalanceListener, group_partition};
 use commits::Offsets;
 use coordinator::Coordinator;
@@ -59,6 +62,9 @@ use session::LatestSession;
 use stored_offsets::StoredOffsets;
 use task::{Command, Event};
 use transactional::TransactionalState;
+
+/// A record that was read, with its partition and the position after it.
+type FetchedRecord = (TopicPartition, ReadPosition, ConsumedRecord);
 
 /// A partition that was assigned to a member, or taken away from it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -177,6 +183,7 @@ pub struct GroupConsumer {
     /// The partitions of the record or batch that was returned last, and the positions after its records, in the order read.
     current: Vec<(TopicPartition, ReadPosition)>,
     held: HeldRecords,
+    open_batch: OpenBatch,
     /// The error that ended the last batch. The next request handles it.
     deferred_error: Option<ConsumeError>,
     /// How long revoked partitions wait for acknowledgements.
@@ -238,15 +245,19 @@ impl GroupConsumer {
 
     /// Returns the lag of each of the member's partitions.
     pub fn lag(&self) -> Vec<GroupLag> {
+        let unreturned = self.open_batch.first_offsets();
         let partition_progress = self.assigned.partition_progress().into_iter();
         partition_progress
-            .map(|standing| GroupLag {
-                topic: standing.topic,
-                partition: standing.id.partition,
-                position: standing.position,
-                high_watermark: standing.high_watermark,
-                records: standing.high_watermark.since(standing.position),
-                is_paused: standing.is_paused || self.is_paused,
+            .map(|progress| {
+                let position = unreturned.get(&progress.id).copied().unwrap_or(progress.position);
+                GroupLag {
+                    topic: progress.topic,
+                    partition: progress.id.partition,
+                    position,
+                    high_watermark: progress.high_watermark,
+                    records: progress.high_watermark.since(position),
+                    is_paused: progress.is_paused || self.is_paused,
+                }
             })
             .collect()
     }
@@ -323,12 +334,15 @@ impl GroupConsumer {
             ))
         };
         let id = self.assigned.find_partition(topic, partition);
-        match id.and_then(|id| Some((id, self.assigned.reached(id)?))) {
+        let returned_end = |id| {
+            let unreturned = self.open_batch.first_offsets().get(&id).copied();
+            unreturned.or_else(|| Some(self.assigned.reached(id)?.offset))
+        };
+        match id.and_then(|id| Some((id, returned_end(id)?))) {
             None => Err(invalid("the partition is not assigned to this member".into())),
-            Some((_, reached)) if reached.offset < offset => Err(invalid(format!(
-                "the member has read up to offset {}; seek first to skip records",
-                reached.offset
-            ))),
+            Some((_, end)) if end < offset => {
+                Err(invalid(format!("the member has read up to offset {end}; seek first to skip records")))
+            }
             Some((id, _)) => Ok((id, self.assigned.position_at(id, offset))),
         }
     }
@@ -353,7 +367,7 @@ impl GroupConsumer {
     /// Stops returning records of this partition until it is resumed. The partition stays assigned. Returns
     /// `false` if it is not assigned to this member.
     pub fn pause(&mut self, topic: &str, partition: PartitionIndex) -> bool {
-        self.assigned.find_partition(topic, partition).is_some_and(|id| self.assigned.pause(id))
+        self.assigned.find_partition(topic, partition).is_some_and(|id| self.pause_partition(id))
     }
 
     /// Continues after [`GroupConsumer::pause`]. Returns `false` if this member does not own the partition.
@@ -389,6 +403,7 @@ impl GroupConsumer {
         if let Some(acks) = &self.acks {
             acks.skip_if_passed(id, offset);
         }
+        self.open_batch.remove_partition(id);
         self.forget_records_from(id, self.assigned.position_at(id, offset));
         self.assigned.jump(id, offset)
     }
@@ -434,10 +449,13 @@ impl GroupConsumer {
 
     /// Polls for a record, and handles the task's events and the timers.
     fn poll_record(&mut self, context: &mut Context<'_>) -> Poll<Result<ConsumedRecord, ConsumeError>> {
-        self.mark_processed();
-        self.held.remove_dropped();
+        self.poll_undelivered(context).map_ok(|fetched| self.deliver(fetched))
+    }
+
+    /// As [`GroupConsumer::poll_record`], but the record does not count as returned yet.
+    fn poll_undelivered(&mut self, context: &mut Context<'_>) -> Poll<Result<FetchedRecord, ConsumeError>> {
         let now = Instant::now();
-        self.polls.record_poll(now);
+        self.begin_request(now);
         std::task::ready!(self.time_slice.poll_proceed(context, now));
 
         let polled = self.poll_assigned(context, now);
@@ -445,6 +463,13 @@ impl GroupConsumer {
             self.start_waiting(context);
         }
         polled
+    }
+
+    /// A request for a record shows that the application is alive, and that it has processed the current record.
+    fn begin_request(&mut self, now: Instant) {
+        self.mark_processed();
+        self.held.remove_dropped();
+        self.polls.record_poll(now);
     }
 
     fn start_waiting(&mut self, context: &mut Context<'_>) {
@@ -456,7 +481,7 @@ impl GroupConsumer {
         &mut self,
         context: &mut Context<'_>,
         mut now: Instant,
-    ) -> Poll<Result<ConsumedRecord, ConsumeError>> {
+    ) -> Poll<Result<FetchedRecord, ConsumeError>> {
         if let Some(error) = self.deferred_error.take()
             && let Some(error) = self.on_read_error(error)
         {
@@ -479,13 +504,13 @@ impl GroupConsumer {
         if self.is_paused { Poll::Pending } else { self.poll_fetched(context) }
     }
 
-    fn poll_fetched(&mut self, context: &mut Context<'_>) -> Poll<Result<ConsumedRecord, ConsumeError>> {
+    fn poll_fetched(&mut self, context: &mut Context<'_>) -> Poll<Result<FetchedRecord, ConsumeError>> {
+        if let Some(fetched) = self.open_batch.pop() {
+            return Poll::Ready(Ok(fetched));
+        }
         loop {
             return match self.assigned.poll_next(context) {
-                Poll::Ready(Ok((id, reached, record))) => {
-                    self.track_delivery(id, reached, &record);
-                    Poll::Ready(Ok(record))
-                }
+                Poll::Ready(Ok(fetched)) => Poll::Ready(Ok(fetched)),
                 Poll::Ready(Err(error)) => match self.on_read_error(error) {
                     Some(error) => Poll::Ready(Err(error)),
                     None => continue,
@@ -510,12 +535,14 @@ impl GroupConsumer {
         Some(error)
     }
 
-    fn track_delivery(&mut self, id: TopicPartition, reached: ReadPosition, record: &ConsumedRecord) {
+    /// Counts a record as returned to the application.
+    fn deliver(&mut self, (id, reached, record): FetchedRecord) -> ConsumedRecord {
         match (&self.acks, self.current.last_mut()) {
-            (Some(acks), _) => acks.track_delivery(id, reached, record),
+            (Some(acks), _) => acks.track_delivery(id, reached, &record),
             (None, Some(last)) if last.0 == id => last.1 = reached,
             (None, _) => self.current.push((id, reached)),
         }
+        record
     }
 
     fn mark_processed(&mut self) {
@@ -557,8 +584,12 @@ impl GroupConsumer {
         let unreported = self.deferred_error.as_ref().and_then(partition_to_reposition);
         let unreported =
             unreported.and_then(|(topic, partition)| self.assigned.find_partition(topic, partition));
-        let is_excluded =
-            |id| unreported == Some(id) || self.current.iter().any(|(current, _)| *current == id);
+        let unreturned = self.open_batch.first_offsets();
+        let is_excluded = |id| {
+            unreported == Some(id)
+                || unreturned.contains_key(&id)
+                || self.current.iter().any(|(current, _)| *current == id)
+        };
         for (id, reached) in self.assigned.take_advanced_positions(is_excluded) {
             if self.acks.as_ref().is_some_and(|acks| acks.extend_over_gap(id, reached)) {
                 continue;

@@ -46,6 +46,9 @@ proptest! {
 enum Step {
     Next,
     NextBatch(usize),
+    /// Polls a timed batch once, and drops the call. The batch stays open unless it is full or a rebalance ends it.
+    NextBatchWithin(usize),
+    PauseAll(bool),
     /// Acknowledges one of the outstanding records.
     Ack(usize),
     /// Seeks by a distance from the position.
@@ -67,6 +70,8 @@ fn any_step() -> impl Strategy<Value = Step> {
     prop_oneof![
         8 => Just(Step::Next),
         4 => (1..9_usize).prop_map(Step::NextBatch),
+        6 => (1..50_usize).prop_map(Step::NextBatchWithin),
+        1 => prop::bool::weighted(0.3).prop_map(Step::PauseAll),
         8 => any::<usize>().prop_map(Step::Ack),
         4 => (0..PARTITIONS, -6..3_i64).prop_map(|(index, distance)| Step::Seek(index, distance)),
         1 => (0..PARTITIONS).prop_map(Step::Pause),
@@ -133,8 +138,9 @@ impl Run {
 
     fn apply(&mut self, step: Step) {
         match step {
-            Step::Next => _ = self.poll(None),
-            Step::NextBatch(records_max) => _ = self.poll(Some(records_max)),
+            Step::Next | Step::NextBatch(_) | Step::NextBatchWithin(_) => _ = self.poll(step),
+            Step::PauseAll(true) => self.consumer.pause_all(),
+            Step::PauseAll(false) => self.consumer.resume_all(),
             Step::Ack(choice) => self.ack(choice),
             Step::Seek(index, distance) => self.seek(index, distance),
             Step::Pause(index) => self.set_paused(index, true),
@@ -154,7 +160,7 @@ impl Run {
             Step::Rebalance(index) if self.assigned.contains_key(&index) => {
                 self.send(Event::Release(0, [test_partition(index)].into()));
                 self.assigned.entry(index).and_modify(|partition| partition.is_paused = true);
-                self.poll(None);
+                self.poll(Step::Next);
                 self.assigned.remove(&index);
             }
             Step::Rebalance(index) => self.assign(index),
@@ -169,22 +175,28 @@ impl Run {
     }
 
     /// Requests records, and returns how many there were.
-    fn poll(&mut self, batch_max: Option<usize>) -> usize {
+    fn poll(&mut self, request: Step) -> usize {
         for id in self.consumer.assigned.ids() {
             self.consumer.assigned.fetch_to(id, LOG_END, |delta| has_record(delta.into()));
         }
         self.finish_current_records();
 
-        let polled = match batch_max {
-            Some(records_max) => self.consumer.next_batch(records_max).now_or_never(),
-            None => self.consumer.next().map(|next| next.map(|record| vec![record])).now_or_never(),
+        let polled = match request {
+            Step::NextBatch(records_max) => self.consumer.next_batch(records_max).now_or_never(),
+            Step::NextBatchWithin(records_max) => {
+                self.consumer.next_batch_within(records_max, Duration::MAX).now_or_never()
+            }
+            _ => self.consumer.next().map(|next| next.map(|record| vec![record])).now_or_never(),
         };
         let records = polled.transpose().expect("nothing fails").unwrap_or_default();
         self.check_commits();
 
         for record in &records {
             let partition = self.assigned.get_mut(&record.partition.0).expect("the partition is assigned");
-            assert!(!partition.is_paused, "{record:?} is from a paused or revoked partition");
+            assert!(
+                !partition.is_paused && !self.consumer.is_paused,
+                "{record:?} is from a paused or revoked partition"
+            );
             assert_eq!(record.offset.0, partition.next_record());
             partition.last_delivered = record.offset.0;
             partition.position = record.offset.0 + 1;
@@ -247,7 +259,7 @@ impl Run {
         let topic = Arc::new(led_by(7, &[None, None]));
         self.send(Event::Take(0, vec![partition_to_read(&topic, index, position)]));
         self.assigned.insert(index, ModelPartition { position, ..ModelPartition::default() });
-        self.poll(None);
+        self.poll(Step::Next);
     }
 
     /// Ends the consumer, and starts the next member with the same [`RecordAcks`].
@@ -296,7 +308,8 @@ impl Run {
     /// Without this check, a consumer that never commits would pass.
     fn check_that_the_lag_ends(&mut self) {
         (0..PARTITIONS).for_each(|index| self.set_paused(index, false));
-        while self.poll(Some(100)) > 0 {}
+        self.consumer.resume_all();
+        while self.poll(Step::NextBatch(100)) > 0 {}
         (0..self.outstanding.len()).for_each(|_| self.ack(0));
         self.apply(Step::Commit);
         self.check_commits();

@@ -1,5 +1,6 @@
 use std::task::Waker;
 
+use futures_util::FutureExt;
 use quire_protocol::LeaderEpoch;
 
 use super::*;
@@ -48,6 +49,7 @@ pub(super) fn test_consumer(is_manual: bool) -> GroupConsumer {
         processed: Offsets::new(),
         current: Vec::new(),
         held: HeldRecords::default(),
+        open_batch: OpenBatch::default(),
         deferred_error: None,
         drain_timeout: None,
         drains: Vec::new(),
@@ -178,6 +180,55 @@ async fn batch_counts_as_processed_at_the_next_request() {
     assert_eq!(consumer.take_auto_commit(), test_offsets(&[(0, 3), (1, 2)]));
 }
 
+/// Returns a consumer whose open batch has the offsets 0 to 2 of both partitions, with the channel of its events.
+fn consumer_with_open_batch() -> (GroupConsumer, mpsc::UnboundedSender<Event>) {
+    let mut consumer = test_consumer(false);
+    let events;
+    (events, consumer.events) = mpsc::unbounded_channel();
+    for partition in [0, 1] {
+        consumer.assigned.receive(test_partition(partition), 0, 1, |_| true);
+    }
+    assert!(consumer.next_batch_within(9, HOUR).now_or_never().is_none());
+    (consumer, events)
+}
+
+#[tokio::test(start_paused = true)]
+async fn open_batch_keeps_its_deadline_and_does_not_count_as_returned() {
+    let (mut consumer, _events) = consumer_with_open_batch();
+    assert_eq!(consumer.take_processed(), Offsets::new());
+    assert!(consumer.lag().iter().all(|lag| lag.position == Offset(0)));
+    assert!(consumer.take_chosen_offsets([("t", PartitionIndex(0), Offset(1))]).is_err());
+
+    tokio::time::advance(HOUR).await;
+    let batch = consumer.next_batch_within(9, HOUR).now_or_never().expect("it is due");
+    assert_eq!(batch.expect("records").len(), 6);
+    assert_eq!(consumer.take_processed(), test_offsets(&[(0, 3), (1, 3)]));
+}
+
+#[tokio::test]
+async fn revocation_ends_an_open_batch_unless_the_member_is_paused() {
+    for (is_paused, records) in [(false, 6), (true, 3)] {
+        let (mut consumer, events) = consumer_with_open_batch();
+        events.send(Event::Release(0, [test_partition(0)].collect_set())).expect("the consumer exists");
+        if is_paused {
+            consumer.pause_all();
+            assert!(consumer.next_batch_within(9, Duration::ZERO).now_or_never().is_none());
+            consumer.resume_all();
+        }
+        let wait_max = if is_paused { Duration::ZERO } else { HOUR };
+        let batch = consumer.next_batch_within(9, wait_max).now_or_never().expect("it has ended");
+        assert_eq!(batch.expect("records").len(), records);
+    }
+}
+
+#[tokio::test]
+async fn fenced_member_returns_no_open_batch() {
+    let (mut consumer, _events) = consumer_with_open_batch();
+    consumer.session.publish(1, None);
+    assert!(consumer.next_batch_within(9, Duration::ZERO).now_or_never().is_none());
+    assert_eq!((consumer.drain(), consumer.take_processed()), (Vec::new(), Offsets::new()));
+}
+
 #[tokio::test]
 async fn commit_does_not_pass_an_unreadable_batch_before_its_error_is_returned() {
     let mut consumer = test_consumer(true);
@@ -246,8 +297,6 @@ async fn transaction_commits_no_offset_past_a_seek() {
 
 #[tokio::test]
 async fn error_of_a_cancelled_commit_is_returned_by_the_next_commit_or_by_leave() {
-    use futures_util::FutureExt;
-
     for leaves in [false, true] {
         let (commands, mut commanded) = mpsc::unbounded_channel();
         let mut consumer = test_consumer(true);

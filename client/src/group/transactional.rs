@@ -17,6 +17,7 @@ use crate::error::Error;
 use crate::retry::{Jitter, Retry};
 use crate::slow_warning::Outage;
 
+use super::batch::OpenBatch;
 use super::commits::Offsets;
 use super::coordinator::wrong_response_error;
 use super::membership::Incarnation;
@@ -107,6 +108,7 @@ impl GroupConsumer {
             self.revoke(&deleted, false);
             self.send_command(Command::TakeAgain(self.transactional.incarnation, deleted));
         }
+        self.open_batch = OpenBatch::default();
         self.current.clear();
         self.processed.clear();
         self.deferred_error = None;
@@ -242,6 +244,7 @@ impl GroupConsumer {
         if polled.is_pending() {
             self.start_waiting(context);
         }
+        let polled = polled.map_ok(|fetched| self.deliver(fetched));
         polled.map(|polled| polled.map_or_else(TransformEvent::Error, TransformEvent::Record))
     }
 

@@ -9,7 +9,7 @@ use crate::client::Client;
 use crate::clock::bounded;
 use crate::consumer::ConsumeError;
 use crate::group::membership::{Membership, Settings};
-use crate::group::random_member_id;
+use crate::group::{MissingTopics, random_member_id};
 use crate::pool::{
     Attempt, HandlerError, JobFactory, PoolError, PoolHandle, PoolStats, WorkerPool, job_factory,
 };
@@ -185,9 +185,10 @@ impl ShareGroupBuilder {
             // The program's client keeps the thread alive.
             let _owner = self.client;
             let group = self.settings.group.clone();
+            let missing_topics = MissingTopics::new(&client, &self.settings);
             let membership = Membership::new(Instant::now(), self.settings, random_member_id());
             let member = Member::start(&client, group, membership, of_driver.clone());
-            Driver::new(client, member, scheduler, workers, of_driver).run().await
+            missing_topics.warn_during(Driver::new(client, member, scheduler, workers, of_driver).run()).await
         });
         Ok(WorkerPool::new(handle, task))
     }

@@ -3,6 +3,7 @@
 mod altered_topics;
 mod archive_status;
 mod busy_loops;
+mod cancelled_reads;
 mod cluster;
 mod committed_reads;
 mod conditions;
