@@ -79,7 +79,8 @@ impl WorkerPoolBuilder {
         self
     }
 
-    /// The topic for records that cannot be processed. It is created at the start if it is missing. Default `<group>.dead`.
+    /// The topic for records that cannot be processed. If it is missing, it is created at the start, without a retention limit.
+    /// Default `<group>.dead`.
     #[must_use]
     pub fn dead_letter_topic(mut self, topic: impl Into<String>) -> WorkerPoolBuilder {
         self.dead_letter_topic = topic.into();

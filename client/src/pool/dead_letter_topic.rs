@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use quire_protocol::batch::{Compression, Record};
 use quire_protocol::stream::{Acks, ProduceHeader};
-use quire_protocol::{ErrorCode, PartitionIndex, command, limits, sentence};
+use quire_protocol::{ErrorCode, PartitionIndex, command, dead_letter, limits, sentence};
 
-use crate::admin::NewTopic;
+use crate::admin::{NewTopic, TopicDescription};
 use crate::advice::{self, Audience};
 use crate::answers::{self, Refused};
 use crate::client::Client;
@@ -24,6 +24,10 @@ const PERMISSION_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// An upper bound for the size of the headers that a dead letter adds (bytes).
 const ADDED_HEADER_BYTES_MAX: usize = 2048;
+
+/// The settings by which a topic deletes records. A dead letter is the only copy of a record that its group has committed.
+const RETENTION_SETTINGS: [&str; 2] = ["retention.ms", "retention.bytes"];
+const UNLIMITED: &str = "-1";
 
 /// Returns `<group>.dead`, with `_` for each character that a topic's name cannot have.
 pub(super) fn default_name(group: &str) -> String {
@@ -46,7 +50,9 @@ pub(super) async fn create_or_check(
             let topic = NewTopic::new(name)
                 .partitions(1)
                 .config("cleanup.policy", "delete")
-                .config("max.message.bytes", limits::BATCH_BYTES_MAX.to_string());
+                .config("max.message.bytes", limits::BATCH_BYTES_MAX.to_string())
+                .config(dead_letter::TOPIC_SETTING, "true");
+            let topic = RETENTION_SETTINGS.into_iter().fold(topic, |topic, key| topic.config(key, UNLIMITED));
             return match admin.create_topic(topic).await {
                 // Another member was faster.
                 Err(error) if error.code() == Some(ErrorCode::TopicAlreadyExists) => Ok(()),
@@ -83,7 +89,20 @@ pub(super) async fn create_or_check(
             "the dead-letter topic may reject the largest records, which would end the worker pool; raise its max.message.bytes to {needed}"
         );
     }
+    warn_of_inherited_retention(&topic);
     Ok(())
+}
+
+/// A retention that was set on the topic itself is somebody's choice, and gets no warning.
+fn warn_of_inherited_retention(topic: &TopicDescription) {
+    for key in RETENTION_SETTINGS.into_iter().filter(|key| !topic.overrides.contains_key(*key)) {
+        let Some(inherited) = topic.config.get(key).filter(|value| *value != UNLIMITED) else { continue };
+        let message = sentence!(
+            "the dead-letter topic inherits {key}={inherited} from the cluster, and so deletes dead letters; keep them with: {}",
+            command!("topic alter {} --config {}=-1", topic.name, key)
+        );
+        tracing::warn!(topic = topic.name, "{}", advice::render(message, Audience::User));
+    }
 }
 
 /// Fails if the user may not produce to the topic. An unavailable topic passes, because it may be back before the first dead letter.

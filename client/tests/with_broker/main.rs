@@ -36,4 +36,5 @@ mod transactions;
 mod transforming;
 mod trimming;
 mod users;
+mod warnings;
 mod workers;
