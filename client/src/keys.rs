@@ -1,12 +1,17 @@
 //! Reads the records of one key from its partition's leader, through the topic's key index.
+//!
+//! The topic's [partitioner](crate::TopicPartitioner) names the partitions that can have the key. Usually that is one partition.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use futures_util::{StreamExt, TryStreamExt, stream};
 use quire_protocol::batch::Header;
+use quire_protocol::key_hash::KeyHash;
 use quire_protocol::rpc::control::{KeyRecord, ReadKeyRequest, RecordHeader, request, response};
-use quire_protocol::{ErrorCode, Offset, PartitionIndex, Timestamp, TopicPartition};
+use quire_protocol::{ErrorCode, Offset, PartitionIndex, Timestamp};
 
 use crate::client::Client;
 use crate::consumer::ConsumedRecord;
@@ -15,33 +20,65 @@ use crate::error::Error;
 use crate::leader_requests;
 use crate::metadata::TopicMetadata;
 use crate::position::Position;
-use crate::producer::{SendError, partition_of_key};
 use crate::retry::{Jitter, Retry};
 use crate::slow_warning::{self, LastError};
+
+/// The partitions that are searched for a key at once.
+const CONCURRENT_LOOKUPS: usize = 16;
 
 /// Reads the committed records of one key. Created by [`Client::key_reader`].
 ///
 /// The topic needs `key.index.enable=true`. A tombstone is a record without a value, until compaction removes it.
+///
+/// The reader follows the [partitioner of the topic's producers](Client::topic_partitioner). If no known partitioner fits, it searches
+/// all partitions. A key with records in several partitions is read one partition after the other, in the order of the timestamps of
+/// their last records.
 #[derive(Debug, Clone)]
 pub struct KeyReader {
     client: Client,
     topic: String,
     key: Bytes,
     partition: Option<PartitionIndex>,
-    /// Where the next page starts; `None` after the last one.
-    next: Option<Offset>,
-    /// The partition of the last page, in which `next` is an offset.
-    source: Option<TopicPartition>,
+    from: Offset,
+    /// `None` before the first page.
+    progress: Option<Progress>,
     retry_timeout: Duration,
 }
 
+#[derive(Debug, Clone)]
+struct Progress {
+    /// The topic of the first page.
+    topic: Arc<TopicMetadata>,
+    /// The partitions that may have more of the key's records, and where their next pages start.
+    unread: VecDeque<(PartitionIndex, Offset)>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Query {
+    /// `None` leaves the choice to the topic's partitioner.
+    partition: Option<PartitionIndex>,
+    /// Where the page starts; `None` asks for the last record.
+    from: Option<Offset>,
+}
+
+struct QueryResult {
+    topic: Arc<TopicMetadata>,
+    /// The one page that the query asked for, unless `is_search`.
+    pages: Vec<Page>,
+    /// Whether the key's partition was not known in advance. Then each page is the last record of a partition, and the newest is last.
+    is_search: bool,
+}
+
 struct Page {
-    source: TopicPartition,
+    partition: PartitionIndex,
     records: Vec<ConsumedRecord>,
     /// A last record that did not fit the response.
     large_record: Option<Offset>,
     next: Option<Offset>,
 }
+
+/// The metadata of an attempt, and the partition whose leader has failed it.
+type FailedAttempt = (Arc<TopicMetadata>, Option<PartitionIndex>);
 
 impl Client {
     /// Returns the last record of a key, without scanning the topic; `None` if it has none. The result includes every record that
@@ -73,25 +110,25 @@ impl Client {
             topic: topic.to_owned(),
             key: Bytes::copy_from_slice(key.as_ref()),
             partition: None,
-            next: Some(Offset::ZERO),
-            source: None,
+            from: Offset::ZERO,
+            progress: None,
             retry_timeout: Duration::from_secs(30),
         }
     }
 }
 
 impl KeyReader {
-    /// The key's partition. Default: that of [`Partitioner::KeyHash`](crate::Partitioner::KeyHash).
+    /// The key's partition. Default: where the topic's producers put the key.
     #[must_use]
     pub fn partition(mut self, partition: PartitionIndex) -> KeyReader {
-        (self.partition, self.source) = (Some(partition), None);
+        (self.partition, self.progress) = (Some(partition), None);
         self
     }
 
-    /// The lowest offset that [`KeyReader::next_page`] returns. Default: the log start.
+    /// The lowest offset that [`KeyReader::next_page`] returns, in the partition of the key's last record. Default: the log start.
     #[must_use]
     pub fn from(mut self, offset: Offset) -> KeyReader {
-        (self.next, self.source) = (Some(offset), None);
+        (self.from, self.progress) = (offset, None);
         self
     }
 
@@ -103,13 +140,23 @@ impl KeyReader {
         self
     }
 
-    /// Returns the partition in which the key is read, according to the client's metadata.
+    /// Returns the partition in which the key's last record is read. If the key has no record, it is the one that the topic's
+    /// partitioner chooses.
     ///
     /// # Errors
-    /// If the topic does not exist, or no broker is reachable.
+    /// If the topic does not exist, or no broker is reachable. As [`Client::latest`] if the key must be searched for.
     pub async fn find_partition(&self) -> Result<PartitionIndex, Error> {
         let topic = self.client.metadata().topic(&self.topic).await?;
-        Ok(self.partition_in(&topic))
+        if let Some(partition) = self.partition {
+            return Ok(partition);
+        }
+
+        let partitioner = self.client.cached_partitioner(&topic).await;
+        let chosen = partitioner.hash().unwrap_or_default().partition(&self.key, topic.partitions());
+        if !topic.has_key_index || partitioner.partitions_of(&self.key) == [self.default_partition(&topic)] {
+            return Ok(chosen);
+        }
+        Ok(self.latest().await?.map_or(chosen, |last| last.partition))
     }
 
     /// Returns the key's last record; `None` if it has none.
@@ -117,57 +164,89 @@ impl KeyReader {
     /// # Errors
     /// As [`Client::latest`].
     pub async fn latest(&self) -> Result<Option<ConsumedRecord>, Error> {
-        Ok(self.read_page(None).await?.records.pop())
+        let mut result = self.read(Query { partition: self.partition, from: None }).await?;
+        Ok(result.pages.pop().and_then(|mut page| page.records.pop()))
     }
 
     /// Returns the key's next records, oldest first: at least one, and up to 256 KiB plus one large record. `None` at the end of the
     /// partition. Cancel-safe.
     ///
     /// # Errors
-    /// As [`Client::latest`]. The next call asks for the same page again. Also if the topic was created again, or the key has moved
-    /// to another partition, since the first page.
+    /// As [`Client::latest`]. The next call asks for the same page again. Also if the topic was created again, or got more
+    /// partitions, since the first page.
     pub async fn next_page(&mut self) -> Result<Option<Vec<ConsumedRecord>>, Error> {
-        while let Some(from) = self.next {
-            let page = self.read_page(Some(from)).await?;
-            if self.source.is_some_and(|source| source != page.source) {
-                let message = format!(
-                    "\"{}\" was created again or got more partitions while a key was read; read the key from its start",
-                    self.topic
-                );
-                return Err(Error::broker(ErrorCode::NotPossible, message));
-            }
-            (self.next, self.source) = (page.next, Some(page.source));
-            if !page.records.is_empty() {
-                return Ok(Some(page.records));
+        loop {
+            let query = match self.progress.as_ref().map(|progress| progress.unread.front()) {
+                None => Query { partition: self.partition, from: Some(self.from) },
+                Some(Some((partition, from))) => Query { partition: Some(*partition), from: Some(*from) },
+                Some(None) => return Ok(None),
+            };
+            let result = self.read(query).await?;
+            let records = self.advance(result)?;
+            if !records.is_empty() {
+                return Ok(Some(records));
             }
         }
-        Ok(None)
     }
 
-    /// Reads the page that starts at `from`, or else the last record. Logs a warning while it waits.
-    async fn read_page(&self, from: Option<Offset>) -> Result<Page, Error> {
+    /// Stores where the next page starts, and returns this page's records. A search has none.
+    fn advance(&mut self, result: QueryResult) -> Result<Vec<ConsumedRecord>, Error> {
+        let QueryResult { topic, mut pages, is_search } = result;
+        let progress = self
+            .progress
+            .get_or_insert_with(|| Progress { topic: Arc::clone(&topic), unread: VecDeque::new() });
+        if topic.id != progress.topic.id
+            || (self.partition.is_none() && !topic.has_partitions_of(&progress.topic))
+        {
+            let message = format!(
+                "\"{}\" was created again or got more partitions while a key was read; read the key from its start",
+                self.topic
+            );
+            return Err(Error::broker(ErrorCode::NotPossible, message));
+        }
+
+        if is_search {
+            // An offset belongs to one partition, and a program continues after the last record that it has read.
+            let skipped = if self.from == Offset::ZERO { 0 } else { pages.len().saturating_sub(1) };
+            progress.unread = pages[skipped..].iter().map(|page| (page.partition, self.from)).collect();
+            return Ok(Vec::new());
+        }
+
+        let page = pages.pop().expect("a query of one partition has one page");
+        progress.unread.pop_front();
+        if let Some(next) = page.next {
+            progress.unread.push_front((page.partition, next));
+        }
+        Ok(page.records)
+    }
+
+    /// Runs a query with retries. Logs a warning while it waits.
+    async fn read(&self, query: Query) -> Result<QueryResult, Error> {
         leader_requests::check_key_len(&self.key)?;
         let last_error = LastError::default();
         let what = format!("a key of \"{}\" cannot be read yet", self.topic);
         // Boxed, because a future that can open a consumer has kilobytes.
-        slow_warning::with_warnings(&what, &last_error, Box::pin(self.read_with_retries(from, &last_error)))
+        slow_warning::with_warnings(&what, &last_error, Box::pin(self.read_with_retries(query, &last_error)))
             .await
     }
 
-    async fn read_with_retries(&self, from: Option<Offset>, last_error: &LastError) -> Result<Page, Error> {
+    async fn read_with_retries(&self, query: Query, last_error: &LastError) -> Result<QueryResult, Error> {
         let deadline = Deadline::after(self.retry_timeout);
         let mut retry = Retry::new(self.client.brokers().config().backoff, Jitter::from_entropy());
         let mut failed_with = None;
         let mut refusal = None;
         loop {
             let attempt = async {
-                let request = Box::pin(self.read_once(from, &mut failed_with));
-                let mut page = deadline.run("the partition's leader", "read key", request).await?;
+                let request = Box::pin(self.read_once(query, &mut failed_with));
+                let mut result = deadline.run("the partition's leader", "read key", request).await?;
                 // The deadline must not end a transfer that makes progress.
-                if let Some(offset) = page.large_record.take() {
-                    page.records.push(self.consume_large_record(page.source.partition, offset).await?);
+                for page in &mut result.pages {
+                    if let Some(offset) = page.large_record.take() {
+                        page.records.push(self.consume_large_record(page.partition, offset).await?);
+                    }
                 }
-                Ok::<_, Error>(page)
+                result.pages.sort_by_key(|page| page.records.last().map(|last| last.timestamp));
+                Ok::<_, Error>(result)
             };
             let error = match attempt.await {
                 // The leader holds a request while it waits for a transaction, so the deadline usually ends an attempt.
@@ -187,39 +266,101 @@ impl KeyReader {
         }
     }
 
-    /// `used` holds the metadata of the attempt before, which failed, and is set to that of this one.
+    /// `failed` describes the attempt before, and is set to this one.
     async fn read_once(
         &self,
-        from: Option<Offset>,
-        used: &mut Option<Arc<TopicMetadata>>,
-    ) -> Result<Page, Error> {
+        query: Query,
+        failed: &mut Option<FailedAttempt>,
+    ) -> Result<QueryResult, Error> {
+        let topic = self.look_up_topic(query, failed.as_ref()).await?;
+        let (_, failed_partition) = failed.insert((Arc::clone(&topic), None));
+
+        let default = query.partition.unwrap_or_else(|| self.default_partition(&topic));
+        // Without an index, the leader refuses the query with advice.
+        let candidates = match query.partition.is_none() && topic.has_key_index {
+            true => self.client.cached_partitioner(&topic).await.partitions_of(&self.key),
+            false => vec![default],
+        };
+
+        let is_search = candidates != [default];
+        let pages = match is_search {
+            true => self.search(&topic, candidates).await,
+            false => self.read_partition(&topic, default, query.from).await.map(|page| vec![page]),
+        };
+        match pages {
+            Ok(pages) => Ok(QueryResult { topic, pages, is_search }),
+            Err((partition, error)) => {
+                *failed_partition = Some(partition);
+                Err(error)
+            }
+        }
+    }
+
+    async fn look_up_topic(
+        &self,
+        query: Query,
+        failed: Option<&FailedAttempt>,
+    ) -> Result<Arc<TopicMetadata>, Error> {
         let metadata = self.client.metadata();
-        let known = match used.as_deref() {
-            Some(stale) => {
-                metadata.refresh_from_others(stale, stale.leadership(self.partition_in(stale))).await?
+        let is_beyond = |topic: &TopicMetadata, partition: &PartitionIndex| partition.0 >= topic.partitions();
+        let topic = match failed {
+            Some((stale, partition)) => {
+                metadata
+                    .refresh_from_others(stale, partition.and_then(|partition| stale.leadership(partition)))
+                    .await?
             }
             None => {
                 let known = metadata.topic(&self.topic).await?;
-                match self.partition_in(&known).0 < known.partitions() {
-                    true => leader_requests::refresh_unless_indexed(&self.client, known).await?,
+                match query.partition.is_some_and(|partition| is_beyond(&known, &partition)) {
                     // The partition may have been added since.
-                    false => metadata.refresh(&known).await?,
+                    true => metadata.refresh(&known).await?,
+                    false => leader_requests::refresh_unless_indexed(&self.client, known).await?,
                 }
             }
         };
-        *used = Some(Arc::clone(&known));
-        let (partition, partitions) = (self.partition_in(&known), known.partitions());
-        if partition.0 >= partitions {
-            let unknown = SendError::UnknownPartition { topic: self.topic.clone(), partition, partitions };
-            return Err(Error::broker(ErrorCode::UnknownPartition, unknown.to_string()));
+
+        if let Some(partition) = query.partition.filter(|partition| is_beyond(&topic, partition)) {
+            let message =
+                format!("\"{}\" has partitions 0 to {}, not {partition}", self.topic, topic.partitions() - 1);
+            return Err(Error::broker(ErrorCode::UnknownPartition, message));
         }
-        let asked = self.ask_leader(&known, partition, from);
-        let page = leader_requests::unless_leader_changes(&self.client, &known, partition, asked).await;
-        page.map_err(|error| leader_requests::retry_if_leader_is_behind(error, &known))
+        Ok(topic)
     }
 
-    fn partition_in(&self, topic: &TopicMetadata) -> PartitionIndex {
-        self.partition.unwrap_or_else(|| PartitionIndex(partition_of_key(&self.key, topic.partitions())))
+    /// Returns the key's last record in each of these partitions that has one.
+    async fn search(
+        &self,
+        topic: &Arc<TopicMetadata>,
+        candidates: Vec<PartitionIndex>,
+    ) -> Result<Vec<Page>, (PartitionIndex, Error)> {
+        let default = self.default_partition(topic);
+        let includes_default = candidates.contains(&default);
+        let has_record = |page: &Page| !page.records.is_empty() || page.large_record.is_some();
+
+        let lookups = stream::iter(candidates).map(|partition| self.read_partition(topic, partition, None));
+        let mut pages: Vec<_> = lookups.buffered(CONCURRENT_LOOKUPS).try_collect().await?;
+        // A producer with the default partitioner may have written the key before the topic's newest keys.
+        if !includes_default && !pages.iter().any(has_record) {
+            pages.push(self.read_partition(topic, default, None).await?);
+        }
+        pages.retain(has_record);
+        Ok(pages)
+    }
+
+    async fn read_partition(
+        &self,
+        topic: &Arc<TopicMetadata>,
+        partition: PartitionIndex,
+        from: Option<Offset>,
+    ) -> Result<Page, (PartitionIndex, Error)> {
+        let asked = self.ask_leader(topic, partition, from);
+        let page = leader_requests::unless_leader_changes(&self.client, topic, partition, asked).await;
+        page.map_err(|error| (partition, leader_requests::retry_if_leader_is_behind(error, topic)))
+    }
+
+    /// Returns the partition that a producer with the default partitioner chooses.
+    fn default_partition(&self, topic: &TopicMetadata) -> PartitionIndex {
+        KeyHash::Murmur2.partition(&self.key, topic.partitions())
     }
 
     async fn ask_leader(
@@ -256,12 +397,7 @@ impl KeyReader {
             headers: record.headers.into_iter().map(decode_header).collect(),
         };
         let records = response.records.into_iter().map(decode_record).collect();
-        Ok(Page {
-            source: topic.partition(partition),
-            records,
-            large_record: response.large_record.map(Offset),
-            next,
-        })
+        Ok(Page { partition, records, large_record: response.large_record.map(Offset), next })
     }
 
     /// Fails with a retriable error if compaction or retention has removed the record meanwhile.

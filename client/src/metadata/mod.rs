@@ -1,5 +1,9 @@
 //! The metadata cache: topic ids, partitions and leaders, refreshed when they are old or prove stale.
 
+mod key_sample;
+
+pub(crate) use key_sample::KeySample;
+
 use std::collections::HashMap;
 use std::sync::{Arc, RwLock};
 use std::time::{Duration, Instant};
@@ -16,6 +20,8 @@ use tokio::time::{sleep, timeout};
 use crate::connection::{BrokerChoice, Brokers, Connection, broker_error};
 use crate::error::Error;
 use crate::topic_ids::register_name;
+
+use key_sample::CachedKeySample;
 
 /// How long a second broker may take to confirm that a topic was deleted or re-created.
 const DELETION_CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
@@ -37,6 +43,8 @@ pub(crate) struct TopicMetadata {
     pub timestamp_type: MessageTimestampType,
     /// The topic's `key.index.enable`.
     pub has_key_index: bool,
+    /// A refresh keeps the sample, unless the topic has a new id or more partitions.
+    pub key_sample: Arc<CachedKeySample>,
     /// The broker that returned this metadata.
     reported_by: BrokerId,
     asked_at: Instant,
@@ -59,6 +67,11 @@ impl TopicMetadata {
 
     pub(crate) fn partitions(&self) -> u32 {
         self.leaders.len() as u32
+    }
+
+    /// Returns whether both are the same topic with the same partition count, so that no key has moved.
+    pub(crate) fn has_partitions_of(&self, other: &TopicMetadata) -> bool {
+        self.id == other.id && self.partitions() == other.partitions()
     }
 
     pub(crate) fn leadership(&self, partition: PartitionIndex) -> Option<Leadership> {
@@ -127,6 +140,7 @@ impl TopicMetadata {
             message_bytes_max: config.message_bytes_max,
             timestamp_type: config.timestamp_type,
             has_key_index: topic.has_key_index,
+            key_sample: Arc::default(),
             reported_by,
             asked_at: Instant::now(),
         })
@@ -441,6 +455,9 @@ impl Metadata {
         let mut topic = reply.topic?;
         if let Some(known) = self.cached_topic(name) {
             topic.keep_later_leaders(&known);
+            if topic.has_partitions_of(&known) {
+                topic.key_sample = Arc::clone(&known.key_sample);
+            }
         }
         let topic = Arc::new(topic);
         let mut topics = write_lock(&self.topics);

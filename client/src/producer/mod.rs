@@ -35,7 +35,6 @@ pub use conditional::{Condition, SendIfError};
 pub use delivery::{Delivery, RecordMetadata};
 pub use error::SendError;
 pub use obstacle::Obstacle;
-pub(crate) use partitioner::partition_of_key;
 pub use partitioner::{PartitionFunction, Partitioner};
 pub use scope::ProducerScope;
 pub use stats::ProducerStats;

@@ -69,7 +69,7 @@ impl Partitioner {
 }
 
 /// Returns the partition that Kafka's default partitioner gives a key.
-pub(crate) fn partition_of_key(key: &[u8], partitions: u32) -> u32 {
+fn partition_of_key(key: &[u8], partitions: u32) -> u32 {
     KeyHash::Murmur2.partition(key, partitions).0
 }
 

@@ -11,9 +11,9 @@ use quire_protocol::{ErrorCode, Offset, PartitionIndex, Timestamp, limits};
 use tokio::time::{Instant, timeout_at};
 use tracing::Span;
 
-use super::conditional::{Condition, ConditionalBatch, SendIfError};
+use super::conditional::{Condition, ConditionalBatch, KeyPlacement, SendIfError};
 use super::delivery::BatchCompletion;
-use super::partitioner::PartitionChoice;
+use super::partitioner::{PartitionChoice, Partitioner};
 use super::{Producer, ProducerInner, RecordMetadata, SendError, accumulator, admission};
 use crate::error::Error;
 use crate::metadata::TopicMetadata;
@@ -54,6 +54,8 @@ impl Producer {
     /// - Records that were enqueued for the partition before the call are appended first. Concurrent calls have no order.
     /// - Under a condition on a key, at least one record must have that key, and the partitioner chooses its partition. Other
     ///   records without a key go there too.
+    /// - The append is refused if the key is in another partition, or if the topic's keys clearly follow another partitioner, such as
+    ///   librdkafka's. The error names the [`Partitioner`] to build the producer with.
     /// - Dropping the future does not cancel the append. [`Producer::flush`] waits for it, but only this call reports its error.
     ///
     /// # Errors
@@ -241,12 +243,14 @@ impl ConditionalSend {
             return Err(SendError::DeliveryTimeout { after: timeout, cause: None }.into());
         }
 
+        self.check_placement(&topic, partition, !self.condition.expects_records()).await?;
+
         let completion = BatchCompletion::new(Arc::clone(&topic.name), partition, topic.timestamp_type);
         let condition = &self.condition;
         let records = self.records.len() as u32;
         let batch = ConditionalBatch {
             client,
-            topic,
+            topic: Arc::clone(&topic),
             partition,
             partition_count,
             condition,
@@ -255,9 +259,39 @@ impl ConditionalSend {
             started: self.called_at,
             timeout,
         };
-        let ack = batch.deliver(conditional, || delivered.counters.add_retried(records.into())).await?;
+        let delivery = batch.deliver(conditional, || delivered.counters.add_retried(records.into())).await;
+        // If the key is in another partition, a program that reads it and tries again would never end.
+        if matches!(delivery, Err(SendIfError::Conflict { current: None })) {
+            self.check_placement(&topic, partition, true).await?;
+        }
+        let ack = delivery?;
         let timestamp = self.records.last().and_then(|last| last.timestamp).unwrap_or(now);
         Ok(completion.metadata(&ack, records - 1, timestamp))
+    }
+
+    /// Fails if the partitioner has chosen a partition in which the condition's key does not belong.
+    async fn check_placement(
+        &self,
+        topic: &TopicMetadata,
+        partition: PartitionIndex,
+        may_be_absent: bool,
+    ) -> Result<(), SendError> {
+        let ProducerInner { client, options, .. } = &*self.producer;
+        // Without an index, the leader refuses the condition with advice.
+        let (Some(key), true) = (self.condition.placed_key(), topic.has_key_index) else { return Ok(()) };
+        let is_custom = matches!(options.partitioner, Partitioner::Custom(_));
+        let placement = KeyPlacement { client, topic, key, partition, is_custom };
+
+        let (after, deadline) = (options.delivery_timeout, self.called_at + options.delivery_timeout);
+        let check =
+            Box::pin(placement.check(may_be_absent, deadline.saturating_duration_since(Instant::now())));
+        match timeout_at(deadline, check).await {
+            Ok(Err(cause)) if cause.is_retriable() => {
+                Err(SendError::DeliveryTimeout { after, cause: Some(Box::new(cause)) })
+            }
+            Ok(checked) => Ok(checked?),
+            Err(_) => Err(SendError::DeliveryTimeout { after, cause: None }),
+        }
     }
 
     /// Sends the partition's enqueued records, and waits until each is acknowledged or has failed.

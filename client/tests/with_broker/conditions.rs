@@ -165,7 +165,8 @@ async fn another_partitioner_places_the_key_and_readers_name_its_partition() {
     let last_partition = Partitioner::Custom(Arc::new(|_, partitions| partitions - 1));
     let custom = rig.client.producer().partitioner(last_partition).build();
     assert_eq!(append_after(&custom, None, "a").await, Ok(0));
-    assert_eq!(rig.client.latest("t", "k").await, Ok(None));
+    let other = connect(&rig.broker).await;
+    assert_eq!(history(&other).await, ["a"], "a new sample shows that no hash fits");
     let latest = rig.client.key_reader("t", "k").partition(partition(7)).latest().await;
     assert_eq!(latest.expect("it can be read").map(|record| record.offset), Some(Offset(0)));
     let there = Condition::no_record("k").in_partition(partition(7));

@@ -19,6 +19,7 @@ mod health;
 mod managing;
 mod migrating;
 mod mirroring;
+mod other_partitioners;
 mod own_loops;
 mod permissions;
 mod producing;

@@ -6,8 +6,8 @@ use std::time::Duration;
 use quire_broker::Broker;
 use quire_client::acl::{AclBinding, Operation, ResourceType};
 use quire_client::{
-    Acl, AclOperation, Client, Condition, ConsumeError, Error, ErrorCode, GroupConsumer, Groups, NewTopic,
-    Profile, Record, SendIfError,
+    Acl, AclOperation, Client, Condition, ConsumeError, Error, ErrorCode, GroupConsumer, Groups, KeyHash,
+    NewTopic, Partitioner, Profile, Record, SendIfError,
 };
 use tempfile::TempDir;
 use tokio::time::timeout;
@@ -191,4 +191,24 @@ async fn more_permissions_than_a_page_are_added_listed_and_deleted_with_their_us
     admin.remove_acl_bindings(&entries).await?;
     assert!(admin.remove_acl_bindings(&entries).await.is_err(), "none of them is left");
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_writer_that_may_not_consume_appends_only_with_the_topics_partitioner() {
+    let two = AdminAndGuest::start().await;
+    let topic = NewTopic::new("keys").partitions(6).config("key.index.enable", "true");
+    two.admin.admin().create_topic(topic).await.expect("created");
+    two.grant(AclOperation::Produce, "keys").await;
+    let by_default = two.guest.producer().build();
+    let by_crc32 = two.guest.producer().partitioner(Partitioner::Hash(KeyHash::Crc32)).build();
+
+    let differs = |key: &String| {
+        KeyHash::Crc32.partition(key.as_bytes(), 6) != KeyHash::Murmur2.partition(key.as_bytes(), 6)
+    };
+    for key in (0..20).map(|number| format!("key-{number}")).filter(differs) {
+        let records = || [Record::new(key.clone(), "v")];
+        by_crc32.send_if("keys", records(), Condition::no_record(&key)).await.expect("it holds");
+        let refused = by_default.send_if("keys", records(), Condition::no_record(&key)).await;
+        assert!(refused.is_err_and(|error| error.to_string().contains("partitioner")), "{key}");
+    }
 }

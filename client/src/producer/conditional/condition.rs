@@ -49,6 +49,14 @@ impl Condition {
         self.partition.is_none()
     }
 
+    /// Returns the condition's key, if the partitioner chooses its partition.
+    pub(in crate::producer) fn placed_key(&self) -> Option<&Bytes> {
+        match (&self.expected, self.partition) {
+            (AppendCondition::KeyOffset { key, .. }, None) => Some(key),
+            _ => None,
+        }
+    }
+
     /// Returns whether the condition expects records, which a new topic of the same name does not have.
     pub(in crate::producer) fn expects_records(&self) -> bool {
         !matches!(

@@ -9,6 +9,7 @@ mod attempt;
 mod condition;
 mod error;
 pub mod machine;
+mod placement;
 mod pool;
 #[cfg(test)]
 mod tests;
@@ -16,4 +17,5 @@ mod tests;
 pub(super) use attempt::ConditionalBatch;
 pub use condition::Condition;
 pub use error::SendIfError;
+pub(super) use placement::KeyPlacement;
 pub(super) use pool::ConditionalAppends;
