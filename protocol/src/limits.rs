@@ -366,7 +366,7 @@ pub const QUOTA_ENTITIES_MAX: usize = 50_000;
 /// Most groups with settings that a cluster stores.
 pub const GROUP_CONFIGS_MAX: usize = 10_000;
 /// The metadata record with every setting of one group stays below this size (bytes).
-pub const GROUP_CONFIG_BYTES_MAX: usize = 3420;
+pub const GROUP_CONFIG_BYTES_MAX: usize = 3240;
 /// Highest value of `share.partition.max.record.locks`.
 pub const SHARE_LOCKS_MAX: u32 = 10_000;
 /// Highest value of `share.delivery.count.limit`.

@@ -122,8 +122,10 @@ impl DeadLetters {
 
         let known = find_topic(&image, config)?;
         // Letters of letters have the records of the source's own origins too.
-        let all_origins = source.letter_origins().chain([&*source.name]).map(str::to_owned);
-        let origins = if is_guarded { all_origins.collect() } else { Vec::new() };
+        let origins = match is_guarded {
+            true => source.letter_origins().chain([&*source.name]).map(str::to_owned).collect(),
+            false => Vec::new(),
+        };
         if is_guarded && !known.is_some_and(|topic| lists_origins(topic, &origins)) {
             metadata
                 .propose(Request::PrepareDeadLetters {

@@ -71,9 +71,12 @@ impl Scheduler {
         let requested: usize = self.sessions.values().map(|session| session.requested).sum();
         let free_workers = self.limits.workers.saturating_sub(self.jobs.len() + self.queue.len());
 
-        // Workers that have each finished one record at the same moment are not quick.
+        // Workers that have each finished one record at the same moment are not quick. The size of a job shows a quick handler even if
+        // a distant leader keeps the member from finishing many records.
+        let quick_records =
+            self.recent.count(now).saturating_sub(self.limits.workers).max(self.job_records - 1);
         let read_ahead = match self.queued_bytes < READ_AHEAD_BYTES_MAX {
-            true => self.recent.count(now).saturating_sub(self.limits.workers).min(READ_AHEAD_RECORDS_MAX),
+            true => quick_records.min(READ_AHEAD_RECORDS_MAX),
             false => 0,
         };
         let capacity = self.limits.workers.saturating_add(read_ahead);

@@ -484,7 +484,7 @@ impl Scheduler {
         for queued in std::mem::take(&mut self.queue) {
             self.acknowledge(queued.lock, Decision::Return);
         }
-        (self.queued_bytes, self.recent) = (0, RecentRecords::new(now));
+        (self.queued_bytes, self.recent, self.job_records) = (0, RecentRecords::new(now), 1);
     }
 
     /// Removes the job, accepts its first `done` records, and queues those from `started` on again.

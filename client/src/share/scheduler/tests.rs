@@ -31,6 +31,8 @@ struct Fixture {
     deliveries: u32,
     lost: u32,
     leader_epoch: u32,
+    /// How long each job takes.
+    job_time: Duration,
     /// The pause of every release that was sent, in milliseconds.
     pauses: Vec<u32>,
     /// When the jobs began to run.
@@ -64,6 +66,7 @@ impl Fixture {
             deliveries: 1,
             lost: 0,
             leader_epoch: 0,
+            job_time: SECOND,
             pauses: Vec::new(),
             polled_at: Some(now),
         };
@@ -163,11 +166,7 @@ impl Fixture {
             true => self.scheduler.on_job_cancelled(id),
             false => {
                 let done = if error.is_some() { 0 } else { records.len() };
-                self.scheduler.on_job_ended(
-                    self.now,
-                    id,
-                    JobReport { done, error, elapsed: Duration::from_micros(1) },
-                );
+                self.scheduler.on_job_ended(self.now, id, JobReport { done, error, elapsed: self.job_time });
             }
         }
         self.pass(Duration::ZERO);
@@ -304,8 +303,24 @@ fn handler_is_cancelled_once_no_leader_has_confirmed_its_lock_for_its_duration()
 }
 
 #[test]
+fn quick_handler_gets_many_records_for_each_round_trip_to_a_distant_leader() {
+    let mut fixture = Fixture::new(1, 1);
+    fixture.job_time = Duration::from_micros(1);
+    for _ in 0..10 {
+        fixture.pass(Duration::from_millis(50));
+        fixture.confirm(0, true);
+        fixture.respond(0, u32::MAX);
+        while !fixture.running.is_empty() {
+            fixture.end_job(None);
+        }
+    }
+    assert!(fixture.next_offset >= 100, "{}", fixture.next_offset);
+}
+
+#[test]
 fn records_that_were_read_ahead_are_returned_when_the_handler_turns_slow() {
     let mut fixture = Fixture::new(1, 1);
+    fixture.job_time = Duration::from_micros(1);
     while fixture.scheduler.queue.is_empty() {
         (0..fixture.running.len()).for_each(|_| fixture.end_job(None));
         fixture.confirm(0, true);
@@ -325,6 +340,7 @@ proptest! {
         workers in 1usize..5, steps in proptest::collection::vec((0..14u8, 0..3u32, 0..20u32), 0..200),
     ) {
         let mut fixture = Fixture::new(workers, 3);
+        fixture.job_time = Duration::from_micros(1);
         for (kind, broker, number) in steps {
             match kind {
                 0..=2 => {

@@ -101,7 +101,12 @@ fn an_invalid_change_names_its_cause_and_changes_nothing() {
 
 #[test]
 fn stored_settings_are_bounded() {
-    let longest = |values| "9".repeat(if values == Values::Text { limits::GROUP_TEXT_BYTES_MAX } else { 19 });
+    let longest = |values| match values {
+        Values::Text => "9".repeat(limits::GROUP_TEXT_BYTES_MAX),
+        Values::Flag => false.to_string(),
+        Values::Int(_, max) => max.to_string(),
+        _ => i64::MAX.to_string(),
+    };
     let mut overrides =
         Overrides::from_iter(KEYS.iter().map(|key| (key.name.to_owned(), longest(key.values))));
     let user = "u".repeat(limits::PRINCIPAL_BYTES_MAX);
