@@ -32,6 +32,7 @@ pub mod release;
 pub mod replicate;
 pub mod rng;
 pub mod rpc;
+pub mod sent_letters;
 pub mod stream;
 pub mod sync;
 pub mod text;

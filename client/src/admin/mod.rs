@@ -32,6 +32,7 @@ mod quotas;
 mod reports;
 pub(crate) mod restore;
 mod running_groups;
+mod sent_letters;
 mod share_groups;
 mod transactions;
 mod trim;
@@ -60,6 +61,7 @@ pub use reports::{
     BrokerDetails, BrokerLoad, FeatureLevel, Finding, InSyncCheck, KafkaAddress, RebalancePlan, Severity,
 };
 pub use running_groups::{GroupChange, GroupPause, LastReset, LiveReset, PendingGroupChange, PreviousOffset};
+pub use sent_letters::SentLettersMember;
 pub use share_groups::{HeldRecord, ShareGroupReport, ShareProgress};
 
 pub use transactions::{

@@ -238,7 +238,7 @@ impl Groups {
             Request::Describe { group } => {
                 let state = self.existing_group(&group)?;
                 let mut description = state.describe(&group, &self.topics);
-                description.offsets_retention = self.settings.offsets_retention;
+                description.offsets_retention = self.offsets_retention_of(&group);
                 description.unassigned = state.unassigned_partitions(&self.topics);
                 if state.is_share() {
                     state.describe_share(&mut description);

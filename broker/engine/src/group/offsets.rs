@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use quire_protocol::{
     CollectBTree, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition, group_name, limits,
+    sent_letters,
 };
 
 use super::assignment::Assignor;
@@ -222,6 +223,11 @@ impl Groups {
         Ok(())
     }
 
+    /// Returns how long a group's offsets are kept. Those of sent dead letters never expire, because the letters would be sent again.
+    pub(super) fn offsets_retention_of(&self, group: &str) -> Option<Duration> {
+        if sent_letters::topic_of(group).is_some() { None } else { self.settings.offsets_retention }
+    }
+
     pub(super) fn check_empty_or_new(&self, group: &Arc<str>, principal: &str) -> Result<()> {
         if self.groups.contains_key(group) {
             return self.existing_empty_group(group).map(|_| ());
@@ -425,7 +431,7 @@ impl GroupUpdate<'_> {
         let state = self.state();
         let empty_since = state.record.as_ref().and_then(|record| record.empty_since);
         let is_empty_for = |time| empty_since.is_none_or(|since| is_over(since, time));
-        let retention = self.groups.settings.offsets_retention;
+        let retention = self.groups.offsets_retention_of(&self.id);
         if state.member_count() > 0 || !is_empty_for(retention.unwrap_or(limits::GROUP_EMPTY_RETENTION)) {
             return;
         }

@@ -385,3 +385,17 @@ fn new_coordinator_commits_zero_for_recently_added_partitions() {
     };
     assert_eq!(offsets.len(), 1);
 }
+
+#[test]
+fn the_offsets_of_sent_dead_letters_never_expire() {
+    let settings =
+        GroupSettings { offsets_retention: Some(Duration::from_secs(60)), ..GroupSettings::default() };
+    let mut rig = Rig::with_settings(settings, topics(&[("a", 1)]));
+    for group in ["a@sent", GROUP] {
+        rig.request(Request::Commit(commit_request(group, None, vec![offset(partition("a", 0), 1)])))
+            .expect("it is new");
+    }
+    rig.wait(Duration::from_secs(60) + limits::OFFSETS_EXPIRY_INTERVAL);
+    let groups = rig.coordinator().groups().committed_offsets(9);
+    assert_eq!(Vec::from_iter(groups.iter().map(|it| (&*it.group, it.offsets.len()))), [("a@sent", 1)]);
+}
