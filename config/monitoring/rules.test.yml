@@ -372,6 +372,32 @@ tests:
               runbook: docs/monitoring.md#quiresharegroupgivingup
       - {alertname: QuireShareGroupGivingUp, eval_time: 80m}
 
+  # The letters are sent back after 20 minutes. No group has the name "walking".
+  - interval: 1m
+    input_series:
+      - series: 'quire_dead_letters_outstanding{job="quire",instance="one",topic="dlq.mailers"}'
+        values: 3x20 0x10
+      - series: 'quire_dead_letters_outstanding{job="quire",instance="one",topic="billing.dead",group="billing"}'
+        values: 1x20 0x10
+      - series: 'quire_dead_letters_outstanding{job="quire",instance="one",topic="walking.dead",group="walking"}'
+        values: 9x30
+      - series: 'quire_group_members{job="quire",instance="two",group="billing"}'
+        values: 0x30
+    alert_rule_test:
+      - {alertname: QuireDeadLettersOutstanding, eval_time: 4m}
+      - alertname: QuireDeadLettersOutstanding
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {job: quire, severity: warning, topic: billing.dead}
+            exp_annotations:
+              summary: Topic billing.dead has dead letters that were not sent back.
+              runbook: docs/monitoring.md#quiredeadlettersoutstanding
+          - exp_labels: {job: quire, severity: warning, topic: dlq.mailers}
+            exp_annotations:
+              summary: Topic dlq.mailers has dead letters that were not sent back.
+              runbook: docs/monitoring.md#quiredeadlettersoutstanding
+      - {alertname: QuireDeadLettersOutstanding, eval_time: 25m}
+
   # One group's coordinator moves, and the other commits only every five minutes.
   - interval: 1m
     input_series:

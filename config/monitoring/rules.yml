@@ -265,6 +265,18 @@ groups:
           summary: "Records of {{ $labels.topic }} have reached the delivery limit of group {{ $labels.group }}."
           runbook: docs/monitoring.md#quiresharegroupgivingup
 
+      # A series with a group belongs to a topic that only its name GROUP.dead marks, so that group must exist.
+      - alert: QuireDeadLettersOutstanding
+        expr: >-
+          max by (job, topic) (
+          quire_dead_letters_outstanding{group=""}
+          or (quire_dead_letters_outstanding and on (job, group) quire_group_members)) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Topic {{ $labels.topic }} has dead letters that were not sent back."
+          runbook: docs/monitoring.md#quiredeadlettersoutstanding
+
       - alert: QuireTransactionHanging
         expr: max by (job, topic, partition, producer_id, group) (quire_transaction_hanging) == 1
         for: 1m

@@ -22,6 +22,8 @@ use quire_base::threads;
 use quire_engine::Time;
 use quire_engine::group::coordinator::GroupMachine;
 use quire_engine::group::description::GroupOffsets;
+use quire_engine::group::records::CommittedOffset;
+use quire_engine::group::request::FetchOffsets;
 use quire_engine::group::{CoordinatorError, GroupSettings, Groups, Request, Response, UnstableOffset};
 use quire_host::clock::{Clock, SystemClock};
 use quire_host::metadata_log::Metadata;
@@ -160,8 +162,20 @@ impl Coordinators {
     /// returns at most `limit` groups and offsets.
     pub(crate) async fn committed_offsets(&self, limit: usize) -> Vec<GroupOffsets> {
         let mut groups = self.inspect_all(move |groups| groups.committed_offsets(limit)).await;
+        // Sent dead letters have their own metric. As a group's lag, the outstanding letters would raise the wrong alerts.
+        groups.retain(|it| quire_protocol::sent_letters::topic_of(&it.group).is_none());
         groups.sort_unstable_by(|a, b| a.group.cmp(&b.group));
         groups
+    }
+
+    /// Returns one group's commits, for metrics. Returns `None` unless this broker's coordinator has loaded the group's partition.
+    pub(crate) async fn offsets_of(&self, group: &str) -> Option<Vec<(TopicPartition, CommittedOffset)>> {
+        let request =
+            Request::FetchOffsets(FetchOffsets { group: group.into(), partitions: None, fetcher: None });
+        match timeout(limits::GROUP_LIST_TIME_MAX, self.send("", group, request)).await {
+            Ok(Ok(Response::Offsets(offsets))) => Some(offsets),
+            _ => None,
+        }
     }
 
     /// Returns all groups of these coordinators, for a cut.

@@ -178,6 +178,7 @@ async fn start_with_given_up_record(data: &Path) -> Result<Broker> {
         admin.add_acl(Acl { principal: "anonymous".into(), operation, prefix: String::new() }).await?;
     }
     admin.create_topic(NewTopic::new("jobs").partitions(1)).await?;
+    admin.create_topic(NewTopic::new("billing.dead").partitions(1)).await?;
     client.producer().build().send("jobs", Record::new("key", "value")).await?;
     let topic = admin.describe_topic_metadata("jobs").await?.id;
     let id = TopicPartition { topic, partition: PartitionIndex(0) };

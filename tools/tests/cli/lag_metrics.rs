@@ -6,6 +6,8 @@ use std::time::Instant;
 
 use quire_broker::Broker;
 use quire_client::{Client, NewTopic, Record};
+use quire_protocol::dead_letter::TOPIC_SETTING;
+use quire_protocol::sent_letters::SentLetters;
 use quire_protocol::{Offset, PartitionIndex, TopicPartition};
 use quire_test_support::{http_get, wait_until};
 
@@ -67,6 +69,48 @@ async fn lag_skips_markers_and_is_reported_beyond_the_series_limit() -> Result<(
         (value(&page, "lag_seconds", "done"), value(&page, "unattended_seconds", "done")),
         (Some(0.0), None)
     );
+    client.close().await;
+    broker.shutdown().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn outstanding_letters_are_counted_and_are_no_groups_lag() -> Result<(), Box<dyn std::error::Error>> {
+    let (data, any_port) = (tempfile::tempdir()?, SocketAddr::from(([127, 0, 0, 1], 0)));
+    let broker = Broker::builder().data_dir(data.path()).shards(1).admin(Some(any_port)).start().await?;
+    let client = Client::connect_with(quire::embedded::profile(&broker)).await?;
+    let (admin, producer) = (client.admin(), client.producer().build());
+    for (name, has_setting) in [("dlq.mails", true), ("billing.dead", false), ("orders", false)] {
+        admin
+            .create_topic(NewTopic::new(name).partitions(1).config(TOPIC_SETTING, has_setting.to_string()))
+            .await?;
+        for _ in 0..5 {
+            producer.send(name, Record::new("key", "value")).await?;
+        }
+    }
+    let address = broker.admin_address().ok_or("no admin server")?;
+    let wait_for_count = async |count: u64| {
+        let expected = [
+            "{topic=\"billing.dead\",group=\"billing\"} 5".to_owned(),
+            format!("{{topic=\"dlq.mails\",group=\"\"}} {count}"),
+        ];
+        wait_until("the letters are counted", async || {
+            let page = http_get(address, "/metrics", 200).await?;
+            let mut series = Vec::from_iter(
+                page.lines().filter_map(|it| it.strip_prefix("quire_dead_letters_outstanding")),
+            );
+            series.sort_unstable();
+            Ok((series == expected).then_some(page))
+        })
+        .await
+    };
+    wait_for_count(5).await?;
+
+    let member = admin.join_sent_letters(&admin.describe_topic_metadata("dlq.mails").await?).await?;
+    member.commit(&[(PartitionIndex(0), &SentLetters::from_commit(Offset(1), "sent 1+2"))]).await?;
+    member.leave().await;
+    let page = wait_for_count(2).await?;
+    assert!(!page.contains("@sent"), "{page}");
     client.close().await;
     broker.shutdown().await;
     Ok(())

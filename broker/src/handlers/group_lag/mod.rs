@@ -4,6 +4,7 @@
 //! say how long a record has waited. So the coordinator asks the partitions' leaders, and reports one figure for each group and topic.
 
 mod leaders;
+mod letters;
 mod starts;
 
 use std::cmp::Reverse;
@@ -23,6 +24,7 @@ use super::context::Context;
 use leaders::Backlogs;
 pub(super) use leaders::log_offsets;
 pub(crate) use leaders::serve;
+pub(crate) use letters::TopicLetters;
 pub(crate) use starts::find_starts;
 
 /// How long a scrape waits for a new measurement before it reports the previous one.
@@ -40,7 +42,14 @@ const ABANDONED_AFTER: Duration = Duration::from_secs(10 * 60);
 pub(crate) struct LagMeter {
     /// When the next measurement may start. It is locked while one runs.
     due_at: Arc<Mutex<Option<Instant>>>,
-    latest: watch::Sender<Option<(Instant, Arc<[TopicLag]>)>>,
+    latest: watch::Sender<Option<(Instant, Arc<Measurement>)>>,
+}
+
+/// The figures of one measurement. The most urgent come first, because a scrape may omit the last.
+#[derive(Default)]
+pub(crate) struct Measurement {
+    pub(crate) lags: Vec<TopicLag>,
+    pub(crate) letters: Vec<TopicLetters>,
 }
 
 /// A group's lag in one topic.
@@ -68,8 +77,8 @@ struct TopicSum {
     age: Duration,
 }
 
-/// Returns the lags, the most urgent first, because a scrape may omit the last.
-pub(crate) async fn current_lags(context: &Arc<Context>) -> Arc<[TopicLag]> {
+/// Returns the lags and the outstanding dead letters.
+pub(crate) async fn current_lags(context: &Arc<Context>) -> Arc<Measurement> {
     let meter = &context.features.lag;
     let started_at = Instant::now();
     if let Ok(mut due_at) = Arc::clone(&meter.due_at).try_lock_owned()
@@ -101,12 +110,18 @@ pub(super) async fn fetch_log_bounds(
     found.into_iter().flatten().map(|((id, _), backlog)| (id, backlog)).collect_map()
 }
 
-fn measure(context: &Context) -> impl Future<Output = Arc<[TopicLag]>> + use<> {
+fn measure(context: &Context) -> impl Future<Output = Arc<Measurement>> + use<> {
     let coordinators = context.features.coordinators.clone();
     let peers = context.cluster.peers.clone();
     let image = context.metadata.image();
     let now = context.clock.now().timestamp;
+    let is_controller = context.cluster.is_controller();
     async move {
+        let letters = {
+            let (coordinators, peers, image) = (coordinators.clone(), peers.clone(), Arc::clone(&image));
+            // A silent leader then delays the measurement only once.
+            spawn(async move { letters::count(&coordinators, &peers, &image, is_controller).await })
+        };
         let groups = coordinators.committed_offsets(usize::MAX).await;
         let (positions, groups) = blocking(move || {
             let all = groups.iter().flat_map(|group| &group.offsets).copied();
@@ -115,7 +130,9 @@ fn measure(context: &Context) -> impl Future<Output = Arc<[TopicLag]>> + use<> {
         })
         .await;
         let found = leaders::fetch_backlogs(&peers, positions).await;
-        blocking(move || summarize(&groups, &found.into_iter().flatten().collect_map(), now).into()).await
+        let lags =
+            blocking(move || summarize(&groups, &found.into_iter().flatten().collect_map(), now)).await;
+        Arc::new(Measurement { lags, letters: letters.await.unwrap_or_default() })
     }
 }
 

@@ -19,7 +19,7 @@ use quire_storage::LogReader;
 use crate::findings::Finding;
 use crate::handlers::context::Context;
 use crate::handlers::findings;
-use crate::handlers::group_lag::{TopicLag, current_lags};
+use crate::handlers::group_lag::{TopicLag, TopicLetters, current_lags};
 use crate::handlers::resources::user_expiries;
 use crate::handlers::share::refused_copies;
 use crate::handlers::status::suspect_replicas;
@@ -32,7 +32,7 @@ use crate::process;
 use crate::transactions::TransactionCounts;
 
 pub(super) async fn scrape(context: Arc<Context>) -> Page {
-    let lags = current_lags(&context).await;
+    let measured = current_lags(&context).await;
     // One more than is shown, so that the excess is reported.
     let coordinated = context.features.coordinators.committed_offsets(limits::METRIC_SERIES_MAX + 1).await;
     let transactions = context.features.transactions.counts().await;
@@ -52,7 +52,8 @@ pub(super) async fn scrape(context: Arc<Context>) -> Page {
         write_hanging_transactions(&mut page, &context, &image);
         write_group_metrics(&mut page, &coordinated, &image);
         write_share_metrics(&mut page, &coordinated, &image, context.clock.now().timestamp);
-        write_lag_metrics(&mut page, &lags, &image);
+        write_lag_metrics(&mut page, &measured.lags, &image);
+        write_letter_metrics(&mut page, &measured.letters);
         write_archive_metrics(&mut page, &context, &image);
         write_mirror_metrics(&mut page, &context);
         write_transaction_counts(&mut page, &transactions);
@@ -520,6 +521,14 @@ fn write_lag_metrics(page: &mut Page, lags: &[TopicLag], image: &Image) {
     lags.sort_by_key(|lag| Reverse(lag.unmeasured));
     let help = "Partitions that a group's lag omits: they have records and no committed offset, or their leader does not respond.";
     each("quire_group_unmeasured_partitions", help, &lags, |lag| Some(lag.unmeasured.into()));
+}
+
+fn write_letter_metrics(page: &mut Page, topics: &[TopicLetters]) {
+    let help = "Dead letters that were not sent back. The group is set if only the name GROUP.dead marks a dead-letter topic.";
+    let mut family = page.add_family("quire_dead_letters_outstanding", help);
+    for TopicLetters { topic, group, outstanding } in topics {
+        family.add(&[("topic", topic), ("group", &group.as_deref().unwrap_or_default())], outstanding);
+    }
 }
 
 fn write_member_metrics(page: &mut Page, context: &Context, image: &Image) {
