@@ -166,8 +166,44 @@ test("a stopped copy names the command that completes it, and dead letters retur
   await page.getByText("1 dead letter sent back, 1 failed.").waitFor();
   await page.getByText("skipped 1 record without valid dead-letter headers").waitFor();
   assert.equal(await returned(), 1);
-  await assert.rejects(cluster.shell(command), /1 dead letter sent back, 1 failed/);
-  assert.equal(await returned(), 2);
+  await assert.rejects(cluster.shell(command), /0 dead letters sent back, 1 failed/);
+  assert.equal(await returned(), 1);
+});
+
+test("outstanding letters of any age are counted, linked and sent back once", async (t) => {
+  const cluster = await Cluster.start(t);
+  await cluster.quire("topic", "create", "orders", "--partitions", "1");
+  await cluster.quire("group", "reset", "billing", "--topic", "orders", "--to", "end");
+  const origin = { topic: "orders", partition: "0", offset: "99", timestamp: `${START}`, group: "billing", attempts: "3", error: "down" };
+  const headers = Object.fromEntries(Object.entries(origin).map(([name, text]) => [`quire.dead.${name}`, text]));
+  const letter = (/** @type {number} */ day) => ({ key: `k${day}`, value: `v${day}`, timestamp: START + day * 86_400_000, headers });
+  await fill(cluster, "billing.dead", [0, 1, 2, 3, 4, 5, 6].map(letter));
+  const page = await signIn(t, (await cluster.console()).link);
+
+  await page.goto("/group?name=billing");
+  await page.getByText("billing.dead has 7 outstanding dead letters").waitFor();
+  await inspect(page, "group-dead-letters");
+  await page.getByRole("link", { name: "Send back" }).click();
+  await page.getByRole("button", { name: "Send back" }).waitFor();
+
+  await cluster.quire("replay", "billing.dead", "--to-origin", "--key", "k3");
+  await page.goto("/");
+  await page.getByText("6 dead letters are outstanding").waitFor();
+  assert.equal(await page.getByText("@sent").count(), 0);
+  await inspect(page, "now-dead-letters");
+  await page.getByRole("link", { name: "Dead letters of billing.dead" }).click();
+  await page.getByRole("button", { name: "Send back" }).waitFor();
+  await inspect(page, "send-back");
+  await page.getByRole("button", { name: "Send back" }).click();
+  await page.getByText("6 dead letters would be sent back.").waitFor();
+  // The preview has not shown this letter, so it stays outstanding.
+  await cluster.shell("quire produce billing.dead --input ndjson", JSON.stringify(letter(7)));
+  await confirm(page);
+  await page.getByText("6 dead letters sent back.").waitFor();
+  const values = (await cluster.json("consume", "orders", "--no-follow")).map(({ value }) => value);
+  assert.deepEqual(values.sort(), ["v0", "v1", "v2", "v3", "v4", "v5", "v6"]);
+  await page.goto("/replay/send-back?topic=billing.dead");
+  await page.getByText("billing.dead has 1 outstanding dead letter.").waitFor();
 });
 
 test("the typed hour of late records is copied exactly, once, and into the partitions of its keys", async (t) => {

@@ -16,11 +16,6 @@ impl SkippedBatches {
         Ok(())
     }
 
-    /// Returns whether no batch was skipped.
-    pub(crate) fn is_empty(self) -> bool {
-        self.0 == 0
-    }
-
     /// Prints the total and turns success into failure if any batch was skipped.
     pub(crate) fn exit_code(self, exit: Exit) -> Exit {
         if self.0 == 0 {

@@ -14,7 +14,6 @@ pub mod status;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
 use std::io::{self, IsTerminal, Write};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -23,8 +22,8 @@ use clap::Args;
 use futures_util::FutureExt;
 use quire_admin::question;
 use quire_client::{
-    Client, Compression, ConsumedRecord, DeadLetter, Extent, Offset, PartitionIndex, Position, Replay,
-    ReplayBuilder, ReplayControl, SendError, Speed,
+    Client, Compression, ConsumedRecord, DeadLetter, Extent, Position, Replay, ReplayBuilder, ReplayControl,
+    SendError, Speed,
 };
 use quire_command::access_preview;
 use quire_command::choice::ClusterChoice;
@@ -38,12 +37,12 @@ use quire_command::record_format::Template;
 use quire_command::replay::continuation::{Between, Continuation};
 use quire_command::replay::copied::{CopiedRecords, SearchStart};
 use quire_command::replay::copy::{self, Copy, CopyPartitioner};
+use quire_command::replay::progress::SendProgress;
 use quire_command::replay::speed::{parse_speed, speed_factor};
-use quire_command::replay::to_origin::OriginSender;
+use quire_command::replay::to_origin::{Action, OriginSender};
 use quire_command::schema::SchemaArgs;
 use quire_command::signals::StopSignals;
 use quire_command::time::{self, parse_duration};
-use quire_protocol::CollectBTree;
 use serde::Serialize;
 
 use crate::consume::{
@@ -70,10 +69,9 @@ If the output is piped into another command, that one gets the keys.
 unless --keep-timestamps is given; quire.replay.timestamp (ms), .topic, .partition and .offset are headers that say where they
 come from. If it is stopped or fails, it prints the command that continues.
 
---to-origin sends the dead letters of a worker pool or share group back to the partition that they came from, as they were there,
-and flat out unless --speed is given. Every group of that topic gets them again. They also stay in the dead-letter topic, so
-a second run sends them a second time: choose with --from, --until and the filters, and try --dry-run first. It prints
-each partition's next offset, and whether it is safe to trim the dead letters before it.
+--to-origin sends the outstanding dead letters of a worker pool or share group back to the partition that they came from, as they
+were there, and flat out unless --speed is given. Every group of that topic gets them again. The group TOPIC@sent stores which
+letters were sent, so the next run sends only the others. To send letters a second time, reset that group.
 
 Positions, --format and --json: as in 'quire consume', see there.
 
@@ -82,7 +80,7 @@ Examples:
   quire replay orders --from '2h ago' --max-gap 5s
   quire replay orders --key customer-7 --header region=eu --flat-out --json
   quire replay orders --into orders-test --into-profile staging --speed 10
-  quire replay billing.dead --to-origin --from '2h ago' --error timeout
+  quire replay billing.dead --to-origin --error timeout
   quire replay flights --from 2013-06-13 --speed 3600 --dry-run")]
 pub struct ReplayArgs {
     /// The topic to replay
@@ -134,6 +132,9 @@ pub struct ReplayArgs {
     /// With --to-origin: also send letters that cannot be checked against their originals, or that differ from them
     #[arg(long, requires = "to_origin", conflicts_with_all = ["into", "format", "parse_json"])]
     trust_letters: bool,
+    /// With --to-origin: mark the letters as sent without sending them, to give them up
+    #[arg(long, requires = "to_origin", conflicts_with_all = ["into", "format", "parse_json", "overwrite_keys", "trust_letters"])]
+    mark_sent: bool,
     /// Produce the records into this topic in place of writing them
     #[arg(long, value_name = "TOPIC", conflicts_with_all = ["format", "parse_json"])]
     into: Option<String>,
@@ -241,11 +242,21 @@ impl ReplayArgs {
         client: &Client,
         range: &ReadRange,
         selection: &Arc<RecordSelection>,
+        progress: Option<&SendProgress>,
     ) -> ReplayBuilder {
         let from = consume::resolve_start(client, &self.topic, range).await;
         let mut replay = client.replay().topic(&self.topic).from(from).speed(self.speed());
         replay = replay.isolation_level(consume::isolation_level(self.uncommitted));
         replay = replay.start_offsets(range.start_offsets.clone()).end_offsets(range.end_offsets.clone());
+        // This only saves reads. With other positions, the filter below skips the sent letters.
+        if let Some(progress) = progress
+            && self.from.position() == Some(Position::Beginning)
+            && self.until.is_none()
+        {
+            let mut starts = progress.start_offsets();
+            starts.retain(|partition, _| range.partitions.is_empty() || range.partitions.contains(partition));
+            replay = replay.start_offsets(starts);
+        }
         if let Some(until) = range.until {
             replay = replay.until(until);
         }
@@ -264,16 +275,19 @@ impl ReplayArgs {
         if let Some(error) = &self.error {
             replay = replay.header_containing(DeadLetter::ERROR_HEADER, error);
         }
-        if selection.has_filter() {
-            let selection = Arc::clone(selection);
-            replay =
-                replay.filter(move |record| {
-                    let selection = Arc::clone(&selection);
-                    // A record that could not be checked passes, so that `emit_record` ends the replay there.
-                    async move {
-                        selection.select(&record).await.is_some() || selection.was_registry_unavailable()
+        if selection.has_filter() || progress.is_some() {
+            let (selection, is_outstanding) = (Arc::clone(selection), progress.map(SendProgress::filter));
+            replay = replay.filter(move |record| {
+                let selection = Arc::clone(&selection);
+                let is_sent = is_outstanding.as_ref().is_some_and(|is_outstanding| !is_outstanding(&record));
+                async move {
+                    if is_sent || !selection.has_filter() {
+                        return !is_sent;
                     }
-                });
+                    // A record that could not be checked passes, so that `emit_record` ends the replay there.
+                    selection.select(&record).await.is_some() || selection.was_registry_unavailable()
+                }
+            });
         }
         self.filter.header.iter().fold(replay, |replay, header| {
             replay.header(header.name.clone(), header.value.clone().into_bytes())
@@ -365,14 +379,16 @@ async fn replay(
                 Copy::start(other, into).await?.partitioned(client, &args.topic, args.partitioner).await?;
             Some(Sink::Copy(Box::new(copy.keeping_timestamps(args.keep_timestamps)?)))
         }
-        None => args.to_origin.then(|| {
-            Sink::Origin(Box::new(
-                OriginSender::new(client, args.dry_run, args.overwrite_keys)
-                    .trusting_letters(args.trust_letters),
-            ))
-        }),
+        None if args.to_origin => {
+            let progress = SendProgress::read(client, &args.topic).await?;
+            let action = if args.mark_sent { Action::MarkSent } else { Action::Send };
+            let sender = OriginSender::new(client, progress, action, args.dry_run, args.overwrite_keys);
+            Some(Sink::Origin(Box::new(sender.trusting_letters(args.trust_letters))))
+        }
+        None => None,
     };
-    let builder = args.builder(client, range, selection).await;
+    let progress = if let Some(Sink::Origin(sender)) = &producing { Some(sender.progress()) } else { None };
+    let builder = args.builder(client, range, selection, progress).await;
     // The end of a replay is fixed now, and the transaction may have ended when the replay gets there.
     let held =
         HeldPartitions::find(client, &args.topic, range, consume::isolation_level(args.uncommitted)).await;
@@ -400,6 +416,13 @@ async fn replay(
         has_max_gap: args.max_gap.is_some(),
     };
     let mut run = ReplayRun::start(args, selection, &replay, bounds, producing, held, copied)?;
+    if let Sink::Origin(sender) = &mut run.sink
+        && !args.dry_run
+    {
+        // A range that ends at a time leaves out the later records between its offsets.
+        let is_complete = !args.is_filtered() && range.times().until.is_none();
+        sender.progress_mut().begin(if is_complete { replay.ranges() } else { &[] }).await?;
+    }
     let ending = run.play(&mut replay).await;
     let has_read_all = ending == Ok(StopReason::End);
     let outcome = run.end(ending).await;
@@ -478,9 +501,6 @@ struct ReplayRun<'a> {
     skipped: consume::SkippedBatches,
     held: HeldPartitions,
     copied: CopiedRecords,
-    /// For a range that ends at a time: the offset after each partition's last record, to notice records of later times in between.
-    next_offsets: Option<BTreeMap<PartitionIndex, Offset>>,
-    has_passed_later_records: bool,
 }
 
 /// An event that occurs while waiting for the next record.
@@ -516,7 +536,6 @@ impl<'a> ReplayRun<'a> {
         let status = Status::new(bounds, keyboard.is_some(), shares_terminal, has_partial_lines);
         let sink = producing.unwrap_or_else(|| Sink::Output(RecordWriter::new(form)));
         let control = replay.control();
-        let ends_at_time = args.range()?.times().until.is_some();
         let started = Instant::now();
         Ok(ReplayRun {
             args,
@@ -532,10 +551,6 @@ impl<'a> ReplayRun<'a> {
             skipped: consume::SkippedBatches::default(),
             held,
             copied,
-            next_offsets: (args.to_origin && ends_at_time).then(|| {
-                replay.ranges().iter().map(|(partition, range)| (*partition, range.start)).collect_map()
-            }),
-            has_passed_later_records: false,
         })
     }
 
@@ -568,6 +583,12 @@ impl<'a> ReplayRun<'a> {
                     self.flush()?;
                     self.status.clear();
                     self.skipped.count_or_fail(error)?;
+                    // Unreadable letters stay outstanding, unless the operator gives them up.
+                    if let Sink::Origin(sender) = &mut self.sink
+                        && !self.args.mark_sent
+                    {
+                        sender.progress_mut().mark_incomplete();
+                    }
                 }
             }
             taken += 1;
@@ -645,10 +666,6 @@ impl<'a> ReplayRun<'a> {
                 "the replay stopped before offset {} of partition {}",
                 record.offset, record.partition
             )));
-        }
-        if let Some(next_offsets) = &mut self.next_offsets {
-            let expected = next_offsets.insert(record.partition, Offset(record.offset.0 + 1));
-            self.has_passed_later_records |= expected != Some(record.offset);
         }
         let timestamp = record.timestamp.0;
         match &mut self.sink {
@@ -731,13 +748,15 @@ impl<'a> ReplayRun<'a> {
                     Ok(ending) => describe_stop(*ending, self.args, sender.records(), self.held),
                     Err(_) => "stopped by an error",
                 };
-                let has_read_all = self.args.from.position() == Some(Position::Beginning)
-                    && !self.args.is_filtered()
-                    && self.skipped.is_empty()
-                    && !self.has_passed_later_records;
-                let sources = sender.next_offsets(has_read_all);
-                let printed = origin_summary::print(sender, &sources, self.args, how);
-                let exit = exit_code(ending?);
+                if ending == Ok(StopReason::End) && self.args.count != Some(sender.records()) {
+                    sender.progress_mut().mark_end();
+                }
+                let stored = sender.progress_mut().store().await;
+                let printed = origin_summary::print(sender, self.args, how);
+                if let (Err(failure), Err(_)) = (&ending, &stored) {
+                    output::print_failure(failure);
+                }
+                let exit = exit_code(stored.and(ending)?);
                 printed.map(|outcome| if exit == Exit::Done { outcome } else { exit })
             }
         }

@@ -1,9 +1,11 @@
 //! Prints the result of `--to-origin`.
 
+use quire_command::advice;
 use quire_command::failure::{Exit, Failure};
 use quire_command::output::{self, Align, Palette, Table, thousands};
-use quire_command::replay::next_offsets::NextOffset;
+use quire_command::replay::progress::SourceSummary;
 use quire_command::replay::to_origin::{OriginSender, OriginSummary};
+use quire_protocol::sent_letters;
 use serde::Serialize;
 
 use super::ReplayArgs;
@@ -14,9 +16,10 @@ struct SummaryJson<'a> {
     topic: &'a str,
     dry_run: bool,
     origins: Vec<OriginJson<'a>>,
-    sources: &'a [NextOffset],
+    sources: &'a [SourceSummary],
     not_dead_letters: u64,
     unconfirmed: u64,
+    marked_sent: u64,
 }
 
 #[derive(Debug, Serialize)]
@@ -29,12 +32,8 @@ struct OriginJson<'a> {
 
 /// Prints a row for each origin and each source partition, then the totals with `how`, the reason why the replay stopped.
 /// Returns a failing exit code if a record could not go back.
-pub(super) fn print(
-    sender: &OriginSender,
-    sources: &[NextOffset],
-    args: &ReplayArgs,
-    how: &str,
-) -> Result<Exit, Failure> {
+pub(super) fn print(sender: &OriginSender, args: &ReplayArgs, how: &str) -> Result<Exit, Failure> {
+    let sources = &if sender.is_dry_run() { Vec::new() } else { sender.progress().sources() };
     if args.json {
         let origins =
             sender.origins().map(|(topic, partition, summary)| OriginJson { topic, partition, summary });
@@ -45,6 +44,7 @@ pub(super) fn print(
             sources,
             not_dead_letters: sender.not_dead_letters(),
             unconfirmed: sender.unconfirmed(),
+            marked_sent: sender.marked(),
         })?;
     } else if sender.origins().next().is_some() {
         output::print(&origins_table(sender).render(Palette::stdout()))?;
@@ -62,7 +62,25 @@ pub(super) fn print(
     if let Some(repeats) = sender.describe_untrusted_repeats() {
         output::note(&format!("note: {repeats}"));
     }
+    if let Some(advice) = sender.describe_unsent().or_else(|| describe_all_sent(sender, &args.topic)) {
+        output::note(&format!("note: {advice}"));
+    }
     Ok(if sender.has_unsent() { Exit::Failed } else { Exit::Done })
+}
+
+/// Explains a run that has found nothing, although the topic has letters.
+fn describe_all_sent(sender: &OriginSender, topic: &str) -> Option<String> {
+    let progress = sender.progress();
+    (sender.records() == 0 && progress.outstanding() == 0 && progress.retained() > 0).then(|| {
+        format!(
+            "no letter is outstanding; to send letters a second time, first reset their group: {}",
+            advice!(
+                "group reset {} --topic {} --to beginning --dry-run",
+                sent_letters::group_of(topic),
+                topic
+            )
+        )
+    })
 }
 
 fn origins_table(sender: &OriginSender) -> Table {
@@ -82,20 +100,19 @@ fn origins_table(sender: &OriginSender) -> Table {
     table
 }
 
-fn sources_table(topic: &str, rows: &[NextOffset]) -> Table {
+fn sources_table(topic: &str, rows: &[SourceSummary]) -> Table {
     let mut table = Table::new(&[
         ("SOURCE", Align::Left),
         ("PARTITION", Align::Right),
         ("NEXT OFFSET", Align::Right),
-        ("SAFE TO TRIM", Align::Left),
+        ("OUTSTANDING", Align::Right),
     ]);
     for row in rows {
-        let is_safe = if row.is_safe_to_trim { "yes" } else { "no" };
         table.row(vec![
             topic.to_owned(),
             row.partition.to_string(),
             thousands(row.next_offset),
-            is_safe.into(),
+            thousands(row.outstanding),
         ]);
     }
     table

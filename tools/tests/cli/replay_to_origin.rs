@@ -2,6 +2,7 @@
 
 use std::hash::{BuildHasher, RandomState};
 
+use quire_command::failure::Exit;
 use quire_test_support::block_until;
 use rustix::process::Signal;
 use serde_json::{Value, json};
@@ -118,7 +119,10 @@ fn records_that_cannot_go_back_are_reported_and_the_others_sent() {
     let expected = json!([["gone", 0, 0, 1], ["orders", 1, 1, 0], ["orders", 3, 0, 1], ["small", 0, 0, 1]]);
     assert_eq!((json!(origins), &summary["not_dead_letters"]), (expected, &json!(2)));
     assert_eq!(summary["origins"][3]["first_failed"], json!({ "partition": 0, "offset": 4 }));
-    assert_eq!(summary["sources"], json!([{ "partition": 0, "next_offset": 6, "is_safe_to_trim": false }]));
+    assert_eq!(
+        summary["sources"],
+        json!([{ "partition": 0, "next_offset": 0, "outstanding": 5, "is_safe_to_trim": true }])
+    );
     assert_eq!(orders(&dev), ["1 0 fine fine 5 region=eu"]);
 }
 
@@ -151,25 +155,118 @@ fn records_that_fit_only_compressed_go_back_in_order() {
 }
 
 #[test]
-fn the_next_offset_says_where_to_continue_and_whether_to_trim() {
-    let dev = dev_with_dead(&["a", "b", "c"].map(|name| dead_letter(name, "orders", 0, "e")));
+fn the_next_offset_is_that_of_the_first_outstanding_letter() {
+    let dev = dev_with_dead(&["a", "b", "c", "d", "e"].map(|name| dead_letter(name, "orders", 0, "e")));
     let sources = |flags: &str| {
         let out = dev.home.stdout(&words(&format!("replay dead --to-origin --json {flags}")));
         serde_json::from_str::<Value>(&out).expect("one object")["sources"].clone()
     };
-    let source = |next: u64, is_safe: bool| json!([{ "partition": 0, "next_offset": next, "is_safe_to_trim": is_safe }]);
+    let source = |next: u64, outstanding: u64| {
+        let row = json!({ "partition": 0, "next_offset": next, "outstanding": outstanding, "is_safe_to_trim": true });
+        json!([row])
+    };
     assert_eq!(sources("--dry-run"), json!([]));
-    assert_eq!(sources("-n 2"), source(2, true));
-    assert_eq!(sources("-p 0 --from 2"), source(3, false));
-    assert_eq!(orders(&dev), ["0 0 a a 5 region=eu", "0 1 b b 5 region=eu", "0 2 c c 5 region=eu"]);
-    assert_eq!(sources("--key b"), source(2, false));
+    assert_eq!(sources("-p 0 --from 4"), source(0, 4));
+    assert_eq!(sources("--key b"), source(0, 3));
+    assert_eq!(sources("-n 2"), source(3, 1));
     let out = dev.home.stdout(&words("replay dead --to-origin"));
     let last_row: Vec<_> = out.lines().last().expect("a table").split_whitespace().collect();
-    assert_eq!(last_row, ["dead", "0", "3", "yes"]);
+    assert_eq!(last_row, ["dead", "0", "5", "0"]);
+    assert_eq!(values(&dev), "e b a c d");
+}
+
+/// Returns the values of `orders`, in the order of its partitions and offsets.
+fn values(dev: &Dev) -> String {
+    Vec::from_iter(orders(dev).iter().flat_map(|line| line.split(' ').nth(3))).join(" ")
 }
 
 #[test]
-fn an_interrupted_replay_reports_the_next_offset() {
+fn a_letter_is_sent_once_unless_its_group_is_reset() {
+    let dev = dev_with_dead(&["a", "b"].map(|name| dead_letter(name, "orders", 0, "e")));
+    let replay = |flags: &str| dev.home.output(&words(&format!("replay dead --to-origin {flags}")), 0).1;
+    replay("--key b");
+    let (_, notes) = dev.home.output(&words("group reset dead@sent --topic dead --to beginning"), 0);
+    assert!(notes.contains("becomes outstanding, even if it was sent back"), "{notes}");
+    replay("--flat-out");
+    produce_dead(&dev, &[dead_letter("c", "orders", 0, "e")]);
+    assert!(replay("--dry-run").starts_with("1 dead letter would be sent back"));
+    replay("--flat-out");
+    let notes = replay("--from 0");
+    assert!(notes.starts_with("0 dead letters sent back") && notes.contains("quire group reset"), "{notes}");
+    assert_eq!(values(&dev), "b a b c");
+
+    dev.home.stdout(&words("topic delete dead --yes"));
+    dev.create_topic("dead", "1");
+    produce_dead(&dev, &[dead_letter("d", "orders", 0, "e")]);
+    replay("--flat-out");
+    assert_eq!(values(&dev), "b a b c d");
+}
+
+#[test]
+fn a_range_of_time_leaves_the_letters_between_its_records_outstanding() {
+    let letters = [("a", 1000), ("b", 1_900_000_000), ("c", 2000)].map(|(name, timestamp)| {
+        let mut letter = dead_letter(name, "orders", 0, "e");
+        letter["timestamp"] = timestamp.into();
+        letter
+    });
+    let dev = dev_with_dead(&letters);
+    dev.home.stdout(&words("replay dead --to-origin --until 1970-01-02"));
+    dev.home.stdout(&words("replay dead --to-origin"));
+    assert_eq!(values(&dev), "a c b");
+}
+
+#[test]
+fn a_failed_letter_stays_outstanding_until_it_is_sent_or_marked() {
+    let letters = [("a", "later"), ("b", "orders"), ("c", "never"), ("d", "orders")];
+    let dev = dev_with_dead(&letters.map(|(name, topic)| dead_letter(name, topic, 0, topic)));
+    let replay =
+        |flags: &str, code| dev.home.output(&words(&format!("replay dead --to-origin {flags}")), code).1;
+    let notes = replay("--flat-out", 1);
+    assert!(
+        notes.starts_with("2 dead letters sent back, 2 failed") && notes.contains("--mark-sent"),
+        "{notes}"
+    );
+    assert!(replay("--mark-sent --dry-run", 0).starts_with("2 dead letters would be marked as sent"));
+    assert!(replay("--mark-sent --error never", 0).starts_with("1 dead letter marked as sent"));
+    dev.create_topic("later", "1");
+    assert!(replay("--flat-out", 0).starts_with("1 dead letter sent back, reached"));
+    assert_eq!(values(&dev), "b d");
+    assert_eq!(dev.home.stdout(&words("replay later --flat-out")), "a\n");
+}
+
+#[test]
+fn a_run_stops_before_a_letter_that_its_commit_cannot_hold() {
+    let letter = |number: usize| dead_letter(&number.to_string(), "orders", 0, ["even", "odd"][number % 2]);
+    let dev = dev_with_dead(&Vec::from_iter((0..2200).map(letter)));
+    let (_, notes) = dev.home.output(&words("replay dead --to-origin --trust-letters --error odd"), 1);
+    assert!(notes.contains("alternate too often"), "{notes}");
+    assert!((1000..1100).contains(&orders(&dev).len()));
+
+    dev.home.stdout(&words("replay dead --to-origin --trust-letters"));
+    let mut sent =
+        Vec::from_iter(values(&dev).split(' ').map(|value| value.parse::<u32>().expect("a number")));
+    sent.sort_unstable();
+    assert_eq!(sent, Vec::from_iter(0..2200));
+}
+
+#[test]
+fn an_operator_needs_a_permission_on_the_group_before_anything_is_sent() {
+    let dev = dev_with_dead(&[dead_letter("a", "orders", 0, "e")]);
+    let profile = dev.home.file("user.toml", "");
+    let create = "user create ann --may consume:dead --may produce:orders --yes --out";
+    dev.home.stdout(&[&words(create)[..], &[path(&profile)]].concat());
+    let replay = ["replay", "dead", "--to-origin", "--trust-letters", "--profile", path(&profile)];
+    let grant = "acl add ann member --exact-group dead@sent";
+    let refusal = dev.home.expect_failure(&replay, Exit::Refused as i32);
+    assert!(refusal.contains("stores which letters were sent back") && refusal.contains(grant), "{refusal}");
+    assert_eq!(values(&dev), "");
+    dev.home.stdout(&words(grant));
+    dev.home.stdout(&replay);
+    assert_eq!(values(&dev), "a");
+}
+
+#[test]
+fn a_run_keeps_others_out_and_stores_its_progress_when_it_is_interrupted() {
     let letters = [("a", 0), ("b", 3_600_000)].map(|(name, timestamp)| {
         let mut letter = dead_letter(name, "orders", 0, "e");
         letter["timestamp"] = timestamp.into();
@@ -178,10 +275,14 @@ fn an_interrupted_replay_reports_the_next_offset() {
     let dev = dev_with_dead(&letters);
     let mut replay = dev.home.spawn_interruptible(&words("replay dead --to-origin --speed 1"));
     block_until("the first is back", || !orders(&dev).is_empty());
+    let refusal = dev.home.expect_failure(&words("replay dead --to-origin"), 1);
+    assert!(refusal.contains("another run is sending"), "{refusal}");
     replay.signal(Signal::INT);
     let lines: Vec<_> = (0..5).map(|_| replay.line()).collect();
-    assert_eq!(lines[4].split_whitespace().collect::<Vec<_>>(), ["dead", "0", "1", "yes"], "{lines:?}");
+    assert_eq!(lines[4].split_whitespace().collect::<Vec<_>>(), ["dead", "0", "1", "1"], "{lines:?}");
     assert_eq!(replay.end().status.code(), Some(130));
+    dev.home.stdout(&words("replay dead --to-origin"));
+    assert_eq!(values(&dev), "a b");
 }
 
 #[test]
@@ -232,7 +333,8 @@ fn a_share_groups_letter_sends_its_original_or_its_copy_and_no_other_record() {
     let (out, stderr) = dev.home.output(&words("replay dead --to-origin --error lost"), 1);
     assert!(out.contains("the record at offset 70 was deleted, and its dead letter has no copy"), "{out}");
     assert!(
-        stderr.starts_with("2 dead letters sent back (2 without headers") && stderr.contains(", 2 failed"),
+        stderr.starts_with("2 dead letters sent back (2 as a copy, because the original was deleted)")
+            && stderr.contains(", 2 failed"),
         "{stderr}"
     );
     assert!(stderr.contains("warning: 2 dead letters matched no original"), "{stderr}");
@@ -326,4 +428,34 @@ fn a_letter_of_a_former_writer_is_compared_with_its_original() {
         assert!(stderr.contains("1 dead letter matched no original (partition:offset 0:1)"), "{stderr}");
     }
     assert_eq!(orders(&dev)[8], "0 8 kept kept 5 region=eu");
+}
+
+#[test]
+fn a_groups_explanation_counts_its_outstanding_letters() {
+    let dev = Dev::with_partitions("orders", "1");
+    let home = &dev.home;
+    home.stdout(&words("group reset billing --topic orders --to end"));
+    home.stdout(&words("group reset mailers --share --topic orders --to end"));
+    home.stdout(&words("group config mailers --set errors.deadletterqueue.topic.name=dlq.mailers"));
+    for (group, topic) in [("billing", "billing.dead"), ("mailers", "dlq.mailers")] {
+        let failed = |group: &str| {
+            let explained = home.json(&["group", "explain", group, "--json"]).remove(0);
+            let findings = explained["findings"].as_array().expect("a list").iter();
+            Vec::from_iter(findings.filter(|it| it["weight"] == "failed").map(|it| it["what"].clone()))
+        };
+        assert!(failed(group).is_empty());
+        home.stdout(&words(&format!(
+            "topic create {topic} --config errors.deadletterqueue.group.enable=true"
+        )));
+        let letters = ["a", "b", "c"].map(|name| dead_letter(name, "orders", 0, name).to_string());
+        home.run_with_stdin(&["produce", topic, "--input", "ndjson"], letters.join("\n"));
+        assert_eq!(failed(group), [format!("{topic} has 3 outstanding dead letters")]);
+
+        home.stdout(&["replay", topic, "--to-origin", "--error", "b"]);
+        assert_eq!(failed(group), [format!("{topic} has 2 outstanding dead letters")]);
+        let bookkeeping = home.json(&["group", "explain", &format!("{topic}@sent"), "--json"]).remove(0);
+        assert_eq!(bookkeeping["findings"][0]["weight"], "note", "{bookkeeping}");
+        home.stdout(&["replay", topic, "--to-origin"]);
+        assert!(failed(group).is_empty());
+    }
 }

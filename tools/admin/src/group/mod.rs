@@ -262,7 +262,7 @@ fn format_findings(snapshot: &Snapshot, findings: &[Finding], palette: Palette) 
     for finding in findings {
         let mark = match finding.weight {
             Severity::Stuck => palette.bad("✗"),
-            Severity::Slow => palette.warning("!"),
+            Severity::Slow | Severity::Failed => palette.warning("!"),
             Severity::Note => palette.dim("·"),
         };
         text.push_str(&format!("{mark} {}\n    → {}\n", finding.what, finding.todo));

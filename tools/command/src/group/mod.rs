@@ -5,6 +5,7 @@ pub mod blocking;
 pub mod dead_letters;
 pub mod explain;
 pub mod mirrored;
+pub mod outstanding;
 pub mod reset;
 pub mod running;
 #[doc(hidden)]
@@ -52,6 +53,7 @@ pub async fn snapshot(client: &Client, name: &str) -> Result<Snapshot, Failure> 
     share_starts::subtract_older(&admin, std::slice::from_mut(&mut snapshot)).await;
     blocking::add_transactions(&admin, std::slice::from_mut(&mut snapshot)).await;
     dead_letters::check(&admin, &mut snapshot).await;
+    outstanding::check(&admin, &mut snapshot).await;
     mirrored::mark(&admin, &mut snapshot).await;
     Ok(snapshot)
 }

@@ -7,7 +7,7 @@ use quire_client::{
     Position, ShareGroupReport, Timestamp, TopicPartition,
 };
 use quire_protocol::CollectBTree;
-use quire_protocol::command;
+use quire_protocol::{command, sent_letters};
 
 use super::{away, group_failure, group_failure_with_nearest, snapshot, warnings};
 use crate::advice;
@@ -279,6 +279,12 @@ pub async fn plan(client: &Client, request: &Request) -> Result<Plan, Failure> {
         && moves_an_offset
     {
         plan.notes.extend(describe_replaced_reset(request, &last_reset, time::now()));
+    }
+    if sent_letters::topic_of(&request.group).is_some() && !plan.is_empty() {
+        plan.notes.push(
+            "every dead letter from the new offsets on becomes outstanding, even if it was sent back"
+                .to_owned(),
+        );
     }
     if let Some(share) = &share {
         note_records_in_flight(share, &mut plan);

@@ -86,6 +86,7 @@ pub fn snapshot(members: Vec<GroupMember>, progress: Vec<GroupProgress>) -> Snap
     Snapshot {
         is_mirrored: false,
         dead_letter_problem: None,
+        outstanding_letters: None,
         group,
         unassigned,
         offsets_retention: None,

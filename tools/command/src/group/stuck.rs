@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quire_client::{Client, ConsumedRecord, GroupMember, GroupProgress, Offset, Position};
-use quire_protocol::command;
+use quire_protocol::{command, sent_letters};
 
 use super::explain::{Finding, Severity, Snapshot, is_stalled};
 use crate::output::{advise, one_line, shell_option, thousands};
@@ -18,6 +18,9 @@ const RESTART_TIME_MAX: Duration = Duration::from_secs(5 * 60);
 /// Returns findings for the stalled partitions with the oldest records. It leaves out those that the user may not read.
 pub async fn find_records(client: &Client, now: &Snapshot) -> Vec<Finding> {
     if now.share.is_some() || now.pause.is_some() || now.pending_change.is_some() || now.is_mirrored {
+        return Vec::new();
+    }
+    if sent_letters::topic_of(&now.group.summary.name).is_some() {
         return Vec::new();
     }
     let has_crashed = now.removed.iter().any(|member| member.ago < RESTART_TIME_MAX);

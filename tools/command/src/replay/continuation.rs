@@ -32,7 +32,7 @@ pub struct Continuation {
 
 impl Continuation {
     /// Returns what remains of `ranges` from the offsets `next` on, if anything does. Other partitions remain whole.
-    pub fn at(
+    fn at(
         next: &BTreeMap<PartitionIndex, Offset>,
         ranges: &[(PartitionIndex, Range<Offset>)],
         times: TimeRange,

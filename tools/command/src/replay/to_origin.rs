@@ -1,7 +1,7 @@
 //! `--to-origin`: sends dead letters back to the topic and partition that they came from.
 //!
 //! A record that cannot go back is counted and reported, and the replay continues. Only an error that a retry could fix, such as
-//! an outage, ends it, because every later record would wait for the same timeout.
+//! an outage, ends it, because every later record would wait for the same timeout. Either way, the letter stays outstanding.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
@@ -14,9 +14,10 @@ use quire_protocol::dead_letter::TRANSACTIONAL_HEADER;
 use quire_protocol::limits;
 use serde::Serialize;
 
-use super::next_offsets::{NextOffset, SourcePosition, SourceProgress};
 use super::originals::{Original, Originals, has_copy};
+use super::progress::{LetterSpan, SendProgress};
 use super::trust::LetterTrust;
+use crate::advice;
 use crate::failure::Failure;
 use crate::output::{self, counted, thousands};
 
@@ -25,9 +26,36 @@ const ORIGINS_MAX: usize = 100_000;
 const UNCONFIRMED_LISTED_MAX: usize = 20;
 const TRUST_ADVICE: &str = "--trust-letters sends it anyway";
 
+/// What a run does with the letters that it selects.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Action {
+    /// Sends them to their origins.
+    Send,
+    /// Marks them as sent, and sends nothing.
+    MarkSent,
+}
+
+/// Where a record is in the replayed topic.
+#[derive(Debug, Clone, Copy, Serialize)]
+struct SourcePosition {
+    partition: u32,
+    offset: u64,
+}
+
+/// A letter that is being sent.
+#[derive(Debug, Clone)]
+struct Letter {
+    origin: Origin,
+    source: SourcePosition,
+    span: LetterSpan,
+    /// Whether it counts in [`OriginSender::copies`].
+    is_copy: bool,
+}
+
 /// Sends dead letters to their origins, and counts the outcomes for each origin.
 pub struct OriginSender {
     client: Client,
+    action: Action,
     /// `None` in a dry run.
     producers: Option<Producers>,
     /// Whether compacted and key-indexed origins are allowed.
@@ -35,9 +63,12 @@ pub struct OriginSender {
     /// Each origin topic's partition count, or why it cannot be used.
     topics: HashMap<Arc<str>, Result<u32, String>>,
     origins: BTreeMap<Origin, OriginSummary>,
-    /// The records in flight, each with whether it counts in `copies`.
-    outstanding: VecDeque<(Origin, SourcePosition, Delivery, bool)>,
-    progress: SourceProgress,
+    in_flight: VecDeque<(Letter, Delivery)>,
+    /// The number of letters in flight from each partition of the dead-letter topic.
+    in_flight_counts: HashMap<PartitionIndex, usize>,
+    progress: SendProgress,
+    /// The letters of [`Action::MarkSent`].
+    marked: u64,
     originals: Originals,
     /// `None` if the operator trusts all letters.
     trust: Option<LetterTrust>,
@@ -80,7 +111,13 @@ pub struct OriginSummary {
 
 impl OriginSender {
     /// Creates a sender. In a dry run it only checks the origins.
-    pub fn new(client: &Client, is_dry_run: bool, may_overwrite_keys: bool) -> OriginSender {
+    pub fn new(
+        client: &Client,
+        progress: SendProgress,
+        action: Action,
+        is_dry_run: bool,
+        may_overwrite_keys: bool,
+    ) -> OriginSender {
         let build_producers = || Producers {
             plain: client.producer().build(),
             compressing: client.producer().compression(Compression::Zstd).build(),
@@ -89,7 +126,9 @@ impl OriginSender {
             client: client.clone(),
             producers: (!is_dry_run).then(build_producers),
             may_overwrite_keys,
-            progress: SourceProgress::default(),
+            action,
+            progress,
+            marked: 0,
             originals: Originals::default(),
             trust: Some(LetterTrust::default()),
             copies: 0,
@@ -98,7 +137,8 @@ impl OriginSender {
             untrusted_repeats: 0,
             topics: HashMap::new(),
             origins: BTreeMap::new(),
-            outstanding: VecDeque::new(),
+            in_flight: VecDeque::new(),
+            in_flight_counts: HashMap::new(),
             not_dead_letters: 0,
             first_not_dead_letter: None,
         }
@@ -110,18 +150,34 @@ impl OriginSender {
         OriginSender { trust: (!trusts_all).then(LetterTrust::default), ..self }
     }
 
+    /// Returns which letters are outstanding.
+    pub fn progress(&self) -> &SendProgress {
+        &self.progress
+    }
+
+    /// Returns the progress, to begin and to store it.
+    pub fn progress_mut(&mut self) -> &mut SendProgress {
+        &mut self.progress
+    }
+
     /// Enqueues a dead letter once there is room. If cancelled, the record may or may not be sent.
     ///
     /// # Errors
-    /// If the cluster is unavailable, or the records name too many origins.
+    /// If the cluster is unavailable, the records name too many origins, or the progress cannot be stored.
     pub async fn enqueue(&mut self, record: &ConsumedRecord) -> Result<(), Failure> {
         let source = SourcePosition { partition: record.partition.0, offset: record.offset.0 };
-        self.progress.mark_reached(source);
+        self.progress.check_membership().await?;
+        let span = self.progress.reach(record);
+        if self.action == Action::MarkSent {
+            self.wait_for_room(&span).await?;
+            self.progress.mark_sent(&span);
+            self.marked += 1;
+            return Ok(());
+        }
+
         let Some(letter) = DeadLetter::parse(record) else {
             self.not_dead_letters += 1;
             self.first_not_dead_letter.get_or_insert(source);
-            self.progress.mark_unsent(source);
-            self.progress.mark_handled(source);
             return Ok(());
         };
         let origin = Origin { topic: letter.topic.as_str().into(), partition: letter.partition.0 };
@@ -129,9 +185,7 @@ impl OriginSender {
             let what = format!("the dead letters have more than {} origins", thousands(ORIGINS_MAX as u64));
             return Err(Failure::failed(what).hint("replay a part of them: --partition, --from, --until"));
         }
-        while self.outstanding.len() >= limits::PRODUCE_OUTSTANDING_RECORDS {
-            self.next_ack().await?;
-        }
+        self.wait_for_room(&span).await?;
         let original = match self.check_origin(&origin).await? {
             Ok(()) => Box::pin(self.find_original(record, &letter)).await?,
             Err(why) => Err(why),
@@ -139,17 +193,28 @@ impl OriginSender {
         let summary = self.origins.entry(origin.clone()).or_default();
         summary.records += 1;
         match (original, self.producers.clone()) {
-            (Err(why), _) => {
-                summary.count_failure(source, why);
-                self.progress.mark_unsent(source);
-            }
+            (Err(why), _) => summary.count_failure(source, why),
             (Ok((_, is_copy)), None) => self.copies += u64::from(is_copy),
             (Ok((original, is_copy)), Some(producers)) => {
-                self.enqueue_original(&producers, origin, source, original, is_copy).await?
+                self.enqueue_original(&producers, Letter { origin, source, span, is_copy }, original).await?
             }
         }
-        self.progress.mark_handled(source);
         Ok(())
+    }
+
+    /// Waits until the producer and the next commit both have room for the letter. A sent letter must always fit into the commit.
+    async fn wait_for_room(&mut self, span: &LetterSpan) -> Result<(), Failure> {
+        loop {
+            let in_flight = self.in_flight_counts.get(&span.partition).copied().unwrap_or(0);
+            let fits_commit = self.is_dry_run() || self.progress.has_room_for(span, in_flight);
+            if fits_commit && self.in_flight.len() < limits::PRODUCE_OUTSTANDING_RECORDS {
+                return Ok(());
+            }
+            if !fits_commit && in_flight == 0 {
+                return Err(self.progress.no_room_failure(span));
+            }
+            self.next_ack().await?;
+        }
     }
 
     /// Returns the record as it was at its origin, and whether it is a share group's copy. The inner error says why it cannot be sent.
@@ -238,11 +303,10 @@ impl OriginSender {
     async fn enqueue_original(
         &mut self,
         producers: &Producers,
-        origin: Origin,
-        source: SourcePosition,
+        letter: Letter,
         original: Record,
-        is_copy: bool,
     ) -> Result<(), SendError> {
+        let origin = &letter.origin;
         let partition = PartitionIndex(origin.partition);
         let mut enqueued = producers.plain.enqueue_to(&origin.topic, partition, original.clone()).await;
         let must_compress = matches!(enqueued, Err(SendError::RecordTooLarge { .. }));
@@ -252,31 +316,22 @@ impl OriginSender {
             enqueued = producers.compressing.enqueue_to(&origin.topic, partition, original).await;
         }
         match enqueued {
-            Ok(delivery) => self.outstanding.push_back((origin, source, delivery, is_copy)),
-            Err(error) => self.count_send_error(origin, source, error)?,
+            Ok(delivery) => {
+                *self.in_flight_counts.entry(letter.span.partition).or_default() += 1;
+                self.in_flight.push_back((letter, delivery));
+            }
+            Err(error) => self.count_send_error(letter, error)?,
         }
         if must_compress {
-            // An interruption of this wait must not put the next offset before a record that is then acknowledged.
-            self.progress.mark_handled(source);
             self.finish().await?;
         }
         Ok(())
     }
 
     /// Counts the failure, and returns the error if it must end the replay.
-    fn count_send_error(
-        &mut self,
-        origin: Origin,
-        source: SourcePosition,
-        error: SendError,
-    ) -> Result<(), SendError> {
-        self.origins.entry(origin).or_default().count_failure(source, error.to_string());
-        if error.is_retriable() {
-            self.progress.mark_in_doubt(source);
-            return Err(error);
-        }
-        self.progress.mark_unsent(source);
-        Ok(())
+    fn count_send_error(&mut self, letter: Letter, error: SendError) -> Result<(), SendError> {
+        self.origins.entry(letter.origin).or_default().count_failure(letter.source, error.to_string());
+        if error.is_retriable() { Err(error) } else { Ok(()) }
     }
 
     /// Waits for the next acknowledgement, or forever if no record is in flight. Cancel safe.
@@ -284,17 +339,19 @@ impl OriginSender {
     /// # Errors
     /// If the record timed out.
     pub async fn next_ack(&mut self) -> Result<(), SendError> {
-        let Some((_, _, delivery, _)) = self.outstanding.front_mut() else {
+        let Some((_, delivery)) = self.in_flight.front_mut() else {
             return std::future::pending().await;
         };
         let outcome = delivery.await;
-        let (origin, source, _, is_copy) = self.outstanding.pop_front().expect("it was awaited above");
+        let (letter, _) = self.in_flight.pop_front().expect("it was awaited above");
+        *self.in_flight_counts.entry(letter.span.partition).or_default() -= 1;
         match outcome {
             Ok(_) => {
-                self.origins.entry(origin).or_default().acknowledged += 1;
-                self.copies += u64::from(is_copy);
+                self.progress.mark_sent(&letter.span);
+                self.origins.entry(letter.origin).or_default().acknowledged += 1;
+                self.copies += u64::from(letter.is_copy);
             }
-            Err(error) => self.count_send_error(origin, source, error)?,
+            Err(error) => self.count_send_error(letter, error)?,
         }
         Ok(())
     }
@@ -305,7 +362,7 @@ impl OriginSender {
     /// The first timeout.
     pub async fn finish(&mut self) -> Result<(), SendError> {
         let mut first_failure = Ok(());
-        while !self.outstanding.is_empty() {
+        while !self.in_flight.is_empty() {
             first_failure = first_failure.and(self.next_ack().await);
         }
         first_failure
@@ -313,7 +370,7 @@ impl OriginSender {
 
     /// Returns the number of records that were passed to [`OriginSender::enqueue`].
     pub fn records(&self) -> u64 {
-        self.total(|origin| origin.records) + self.not_dead_letters
+        self.total(|origin| origin.records) + self.not_dead_letters + self.marked
     }
 
     /// Returns whether the sender only checks the origins.
@@ -326,13 +383,9 @@ impl OriginSender {
         self.origins.iter().map(|(origin, summary)| (&*origin.topic, origin.partition, summary))
     }
 
-    /// Returns how far each source partition was sent back; nothing in a dry run. Records in flight count as not sent.
-    /// `has_read_all` says that no position, filter or unreadable batch left a record out.
-    pub fn next_offsets(&mut self, has_read_all: bool) -> Vec<NextOffset> {
-        for (_, source, ..) in &self.outstanding {
-            self.progress.mark_in_doubt(*source);
-        }
-        if self.is_dry_run() { Vec::new() } else { self.progress.next_offsets(has_read_all) }
+    /// Returns the number of letters that [`Action::MarkSent`] has marked, or would mark in a dry run.
+    pub fn marked(&self) -> u64 {
+        self.marked
     }
 
     /// Returns the number of records that were sent back, or that would be in a dry run.
@@ -348,6 +401,16 @@ impl OriginSender {
     /// Returns whether a record failed or was skipped.
     pub fn has_unsent(&self) -> bool {
         self.total(|origin| origin.failed) + self.not_dead_letters > 0
+    }
+
+    /// Says what to do about the records that failed or were skipped, if there were any.
+    pub fn describe_unsent(&self) -> Option<String> {
+        (self.has_unsent() && !self.is_dry_run()).then(|| {
+            format!(
+                "records that were not sent stay outstanding; to give them up, select them and mark them as sent: {}",
+                advice!("replay {} --to-origin --mark-sent --dry-run", self.progress.topic_name())
+            )
+        })
     }
 
     /// Returns the warning about records that are not dead letters, if there were any.
@@ -394,14 +457,15 @@ impl OriginSender {
 
     /// Says how many dead letters were sent back, failed, or are still in flight.
     pub fn summary(&self) -> String {
+        if self.action == Action::MarkSent {
+            let verb = if self.is_dry_run() { "would be marked" } else { "marked" };
+            return format!("{} {verb} as sent", counted(self.marked, "dead letter"));
+        }
         let (sent, failed) = (self.sent(), self.total(|origin| origin.failed));
         let verb = if self.is_dry_run() { "would be sent" } else { "sent" };
         let mut totals = format!("{} {verb} back", counted(sent, "dead letter"));
         if self.copies > 0 {
-            totals += &format!(
-                " ({} without headers and timestamp, because the original was deleted)",
-                thousands(self.copies)
-            );
+            totals += &format!(" ({} as a copy, because the original was deleted)", thousands(self.copies));
         }
         if failed > 0 {
             totals += &format!(", {} failed", thousands(failed));

@@ -8,11 +8,12 @@ use quire_client::{Admin, GroupReport, RecordAges, Timestamp, TopicDescription, 
 use quire_command::failure::Failure;
 use quire_command::group::blocking::add_transactions;
 use quire_command::group::explain::Snapshot;
+use quire_command::group::outstanding::{OutstandingLetters, is_dead_letter_topic};
 use quire_command::group::{mirrored, share_starts};
 use quire_command::mirror::find_read_only;
 use quire_command::time;
 use quire_command::topic::settings::is_compacted;
-use quire_protocol::{CollectBTree, is_internal_topic};
+use quire_protocol::{CollectBTree, is_internal_topic, sent_letters};
 
 use super::groups::{GroupHistory, GroupRow, topics_of};
 use super::history::{Timeline, Track};
@@ -32,6 +33,8 @@ pub struct Traffic {
     pub groups: Vec<GroupRow>,
     /// The topics that are read-only mirrors.
     pub mirrors: Vec<MirroredTopic>,
+    /// The dead-letter topics that have outstanding letters, or may have some.
+    pub dead_letters: Vec<OutstandingLetters>,
     /// Why groups may be missing.
     pub missing_groups: Vec<String>,
     /// The number of groups beyond [`MEASURED_PARTITIONS_MAX`].
@@ -80,9 +83,12 @@ impl Source for TrafficSource {
         let groups = async { (admin.all_group_reports().await, time::now()) };
         let ((groups, groups_at), mirrors) =
             tokio::join!(groups, find_read_only(admin, &TopicSelection::All));
-        let groups = groups?;
+        let mut groups = groups?;
+        // These groups have no consumers. Their lag appears as outstanding letters.
+        groups.reports.retain(|it| sent_letters::topic_of(&it.description.summary.name).is_none());
         let topics = admin.describe_all_topics().await?;
         let at = time::now();
+        let dead_letters = count_dead_letters(admin, &topics, &groups.reports, &mirrors).await;
         let (measured, unmeasured) = split_at_limit(groups.reports, &topics);
         let progress = admin.progress_of_groups(&measured, &topics, &mut self.ages).await;
         let snapshot = |(report, progress)| Snapshot::new(report, progress, groups_at);
@@ -102,7 +108,7 @@ impl Source for TrafficSource {
         let task = spawn_blocking(move || (history.update(round, follows_previous), history));
         let (traffic, history) = task.await.map_err(|error| Failure::failed(error.to_string()))?;
         self.history = history;
-        Ok(Traffic { mirrors, ..traffic })
+        Ok(Traffic { mirrors, dead_letters, ..traffic })
     }
 }
 
@@ -146,6 +152,7 @@ impl History {
         Traffic {
             at: round.at,
             mirrors: Vec::new(),
+            dead_letters: Vec::new(),
             topics,
             groups,
             missing_groups: round.missing_groups,
@@ -175,6 +182,24 @@ impl History {
             behind: of_groups("behind", Unit::Seconds, |group| &group.seconds_behind),
         }
     }
+}
+
+/// Returns the topics with outstanding letters, those with the most first. A mirror's letters are sent back at its source.
+async fn count_dead_letters(
+    admin: &Admin,
+    topics: &[TopicDescription],
+    groups: &[GroupReport],
+    mirrors: &[MirroredTopic],
+) -> Vec<OutstandingLetters> {
+    let groups = groups.iter().map(|it| it.description.summary.name.as_str()).collect_set();
+    let mirrors = mirrors.iter().map(|it| &it.name).collect_set();
+    let topics =
+        Vec::from_iter(topics.iter().filter(|it| {
+            is_dead_letter_topic(it, |name| groups.contains(name)) && !mirrors.contains(&it.name)
+        }));
+    let mut found = OutstandingLetters::of_topics(admin, topics).await;
+    found.sort_by_key(|letters| std::cmp::Reverse(letters.count.clone().ok()));
+    found
 }
 
 /// Returns the groups that fit into [`MEASURED_PARTITIONS_MAX`], and the others. Groups with members come first.

@@ -33,7 +33,7 @@ impl From<Severity> for Tone {
     fn from(severity: Severity) -> Tone {
         match severity {
             Severity::Stuck => Tone::Bad,
-            Severity::Slow => Tone::Warning,
+            Severity::Slow | Severity::Failed => Tone::Warning,
             Severity::Note => Tone::Neutral,
         }
     }

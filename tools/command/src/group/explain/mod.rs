@@ -6,6 +6,7 @@ mod transactions;
 use std::collections::HashMap;
 use std::time::Duration;
 
+use super::outstanding::OutstandingLetters;
 use super::running::{describe_pause, describe_wait};
 use crate::advice;
 use crate::output::{advise, counted, one_line, shell_option, thousands};
@@ -16,7 +17,7 @@ use quire_client::{
     ShareGroupReport, ShareProgress, Timestamp,
 };
 use quire_protocol::CollectBTree;
-use quire_protocol::command;
+use quire_protocol::{command, sent_letters};
 
 pub use share::{share_problem, share_settings};
 pub(super) use transactions::position;
@@ -40,6 +41,8 @@ pub enum Severity {
     Stuck,
     /// Records are processed too slowly, or will not be soon.
     Slow,
+    /// Records have failed, and wait for an operator.
+    Failed,
     /// Informational.
     Note,
 }
@@ -50,6 +53,7 @@ impl Severity {
         match self {
             Severity::Stuck => "stuck",
             Severity::Slow => "slow",
+            Severity::Failed => "failed",
             Severity::Note => "note",
         }
     }
@@ -89,6 +93,8 @@ pub struct Snapshot {
     pub share: Option<ShareGroupReport>,
     /// Why a share group's dead-letter topic takes no letters, once [`check`](super::dead_letters::check) has looked.
     pub dead_letter_problem: Option<Finding>,
+    /// The group's outstanding dead letters, once [`check`](super::outstanding::check) has found some.
+    pub outstanding_letters: Option<OutstandingLetters>,
     /// Set while the group is paused.
     pub pause: Option<GroupPause>,
     /// Set until the members have followed a pause or a live reset.
@@ -112,6 +118,7 @@ impl Snapshot {
         Snapshot {
             is_mirrored: false,
             dead_letter_problem: None,
+            outstanding_letters: None,
             group: report.description,
             unassigned: report.unassigned,
             offsets_retention: report.offsets_retention,
@@ -146,7 +153,10 @@ impl Snapshot {
 
 /// Returns all findings, worst first. `earlier` is a previous snapshot, used to measure rates.
 pub fn explain(earlier: &Snapshot, now: &Snapshot) -> Vec<Finding> {
-    let mut findings = Vec::new();
+    if let Some(topic) = sent_letters::topic_of(group_name(now)) {
+        return explain_sent_letters(now, topic);
+    }
+    let mut findings = Vec::from_iter(now.outstanding_letters.iter().map(OutstandingLetters::finding));
     check_lost_records(now, &mut findings);
     check_beyond_end(now, &mut findings);
     check_rewound(now, &mut findings);
@@ -172,6 +182,22 @@ pub fn retention_findings(now: &Snapshot) -> Vec<Finding> {
     let mut findings = Vec::new();
     check_lost_records(now, &mut findings);
     check_retention(now, &mut findings);
+    findings
+}
+
+/// Explains the group that stores which dead letters were sent back. It has no consumers, so its lag is not a stall.
+fn explain_sent_letters(now: &Snapshot, topic: &str) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    check_hold(now, &mut findings);
+    add_finding(
+        &mut findings,
+        Severity::Note,
+        format!(
+            "the group stores which dead letters of {} were sent back, and needs no consumers",
+            one_line(topic)
+        ),
+        format!("see the outstanding letters: {}", advice!("replay {} --to-origin --dry-run", topic)),
+    );
     findings
 }
 
@@ -344,7 +370,7 @@ fn check_empty_group(now: &Snapshot, findings: &mut Vec<Finding>) {
             format!("when the transaction has ended, {}", start()),
         ),
         _ if now.progress.is_empty() => (Severity::Stuck, "it has committed nothing".to_owned(), start()),
-        0 if is_known && share::has_passed_records(now) => {
+        0 if is_known && (share::has_passed_records(now) || now.outstanding_letters.is_some()) => {
             (Severity::Note, "no record waits for it".to_owned(), idle_advice(now))
         }
         0 if is_known => (Severity::Note, "it has processed all records".to_owned(), idle_advice(now)),

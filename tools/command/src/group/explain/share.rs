@@ -11,7 +11,6 @@ use super::{
     group_name, is_heartbeat_overdue, member_label, rewind_command, short_member_id, time_since_commit,
     waits_for_transaction,
 };
-use crate::advice;
 use crate::output::{advise, counted, one_line, shell_option, thousands};
 use crate::time::{format_duration, format_elapsed};
 
@@ -114,10 +113,10 @@ fn check_given_up(
     );
     let is_recent_loss = share.dead_letter_topic.is_none() && ago < RECENT_EVENT_WINDOW;
     let todo = match &share.dead_letter_topic {
-        Some(letters) => format!(
-            "repair the cause, then send their dead letters back: {}",
-            advice!("replay {} --to-origin --dry-run", letters)
-        ),
+        Some(_) if now.outstanding_letters.is_some() => {
+            "see the entry of the outstanding dead letters".to_owned()
+        }
+        Some(letters) => format!("nothing to do: {} has no outstanding dead letters", one_line(letters)),
         None => format!(
             "only a reset delivers them again; keep later ones in a dead-letter topic: {}",
             config_command(now, "errors.deadletterqueue.topic.name")

@@ -6,6 +6,7 @@ use quire_command::group::explain::{Finding, Severity};
 use quire_command::output::counted;
 
 use super::watch::Status;
+use crate::address;
 use crate::view::{self, Tone};
 
 /// A stopped broker causes a finding for each of its partitions.
@@ -21,7 +22,12 @@ pub fn render_list(status: &Status) -> Markup {
                 @let (advice, command) = split_command(&finding.todo);
                 li {
                     (render_badge(finding, !status.snapshot.group.members.is_empty()))
-                    p { (view::text(&finding.what)) }
+                    p {
+                        (view::text(&finding.what))
+                        @if let (Severity::Failed, Some(letters)) = (finding.weight, &status.snapshot.outstanding_letters) {
+                            " · " a href=(address::send_back(&letters.topic)) { "Send back" }
+                        }
+                    }
                     p.group-remedy { (view::text(advice)) @if !command.is_empty() { code { (view::text(command)) } } }
                 }
             }

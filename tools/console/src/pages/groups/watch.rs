@@ -57,6 +57,7 @@ impl Watch {
             self.topics.clear();
         })?;
         group::dead_letters::check(&client.admin(), &mut snapshot).await;
+        group::outstanding::check(&client.admin(), &mut snapshot).await;
         group::mirrored::mark(&client.admin(), &mut snapshot).await;
         group::share_starts::subtract_older(&client.admin(), std::slice::from_mut(&mut snapshot)).await;
         group::blocking::add_transactions(&client.admin(), std::slice::from_mut(&mut snapshot)).await;

@@ -43,6 +43,7 @@ pub fn collect(choice: &ClusterChoice, readings: &Readings) -> Vec<Entry> {
             entries.extend(of_replicas(choice, traffic));
         }
         entries.extend(of_groups(choice, traffic));
+        entries.extend(of_dead_letters(choice, traffic));
     }
     entries.sort_by_key(|entry| Reverse(entry.tone));
     entries
@@ -173,6 +174,28 @@ fn of_groups(choice: &ClusterChoice, traffic: &Traffic) -> Vec<Entry> {
         list(Tone::Warning, counted(traffic.unmeasured_groups as u64, "unchecked group"), vec![cause])
     });
     named.chain(rest).chain(missing).chain(unmeasured).collect()
+}
+
+fn of_dead_letters(choice: &ClusterChoice, traffic: &Traffic) -> Vec<Entry> {
+    let topics = &traffic.dead_letters;
+    let named = topics.iter().take(NAMED_MAX).map(|letters| Entry {
+        tone: Tone::Warning,
+        subject: format!("Dead letters of {}", letters.topic),
+        address: address::send_back(&letters.topic),
+        lines: vec![letters.finding().what, "fix the cause, then send the letters back".to_owned()],
+        command: CommandLine::new(choice, "replay")
+            .argument(&letters.topic)
+            .flag("--to-origin", true)
+            .flag("--dry-run", true),
+    });
+    let rest = (topics.len() > NAMED_MAX).then(|| Entry {
+        tone: Tone::Warning,
+        subject: counted((topics.len() - NAMED_MAX) as u64, "more dead-letter topic"),
+        address: address::send_back(&topics[NAMED_MAX].topic),
+        lines: Vec::new(),
+        command: CommandLine::new(choice, "topic list"),
+    });
+    named.chain(rest).collect()
 }
 
 #[cfg(test)]

@@ -60,6 +60,7 @@ pub fn traffic(groups: Vec<GroupRow>, missing_groups: Vec<String>) -> Reading<Tr
         topics,
         groups,
         mirrors: Vec::new(),
+        dead_letters: Vec::new(),
         missing_groups,
         unmeasured_groups: 0,
         charts,

@@ -47,7 +47,9 @@ fn clauses(readings: &Readings) -> Vec<Clause<'_>> {
     };
     let groups =
         readings.traffic.value().map(|traffic| about_groups(traffic, readings.health.value().is_some()));
-    let mut clauses: Vec<_> = brokers.map(|words| (None, words)).into_iter().chain(groups).collect();
+    let letters = readings.traffic.value().and_then(about_dead_letters);
+    let mut clauses: Vec<_> =
+        brokers.map(|words| (None, words)).into_iter().chain(groups).chain(letters).collect();
     match clauses.first_mut() {
         Some((None, words)) => words.get_mut(..1).into_iter().for_each(str::make_ascii_uppercase),
         Some(_) => {}
@@ -102,6 +104,12 @@ fn about_groups(traffic: &Traffic, sees_all_groups: bool) -> Clause<'_> {
             (_, unknown) => format!("the lag of {} is unknown", counted(unknown, "group")),
         };
     (None, words)
+}
+
+fn about_dead_letters(traffic: &Traffic) -> Option<Clause<'_>> {
+    let count: u64 = traffic.dead_letters.iter().flat_map(|letters| &letters.count).sum();
+    let verb = if count == 1 { "is" } else { "are" };
+    (count > 0).then(|| (None, format!("{} {verb} outstanding", counted(count, "dead letter"))))
 }
 
 /// Describes a group that is behind or has a finding. The words follow its name.

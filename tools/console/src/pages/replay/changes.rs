@@ -1,4 +1,4 @@
-//! The two changes: replaying a window into a topic, and sending its dead letters back.
+//! The change that replays a window into a topic.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,15 +6,13 @@ use std::time::Duration;
 use clap::ValueEnum;
 use maud::{Markup, html};
 use quire_client::acl::{Operation, ResourceType};
-use quire_client::{Client, ConsumeError, Position, Replay, Timestamp};
+use quire_client::{Client, Position, Replay, Timestamp};
 use quire_command::failure::Failure;
 use quire_command::offset_list::OffsetList;
 use quire_command::output::{counted, thousands};
-use quire_command::replay::continuation::Continuation;
 use quire_command::replay::copied::CopiedRecords;
 use quire_command::replay::copy::{Copy, CopyPartitioner, describe_copy_into_itself};
 use quire_command::replay::dry_run::DryRun;
-use quire_command::replay::to_origin::OriginSender;
 use quire_command::{advice, connect, partitioner, time};
 use quire_protocol::CollectBTree;
 use serde::{Deserialize, Serialize};
@@ -29,10 +27,9 @@ use crate::pages::permissions::may;
 use crate::pages::records::DELETED_RECORDS;
 use crate::view::{self, Section};
 
-pub const ORIGINS_SHOWN_MAX: usize = 50;
 /// A search for earlier copies reads so many of each partition's newest records, and as many more as the window has.
 const SEARCHED_RECORDS_MIN: u64 = 100_000;
-const DRY_RUN_TIMEOUT: Duration = Duration::from_secs(30);
+pub const DRY_RUN_TIMEOUT: Duration = Duration::from_secs(30);
 /// A timestamp that is less far ahead counts as the present: records keep arriving during a lookup, and clocks differ.
 const CLOCK_SKEW_MS: i64 = 5000;
 
@@ -58,18 +55,6 @@ pub struct IntoTopic {
     previewed: String,
 }
 
-#[derive(Serialize, Deserialize)]
-pub struct ToOrigin {
-    topic: String,
-    from: String,
-    length: String,
-    #[serde(default)]
-    overwrite_keys: bool,
-    /// The [`Opened::fingerprint`] of the preview.
-    #[serde(default)]
-    previewed: String,
-}
-
 pub fn into_topic_panel(context: &Context, selection: &Selection) -> Markup {
     let fields = html! {
         (window_fields(selection))
@@ -87,21 +72,6 @@ pub fn into_topic_panel(context: &Context, selection: &Selection) -> Markup {
         }
     };
     view::panel("Replay into a topic", html! { .padded { (change::form::<IntoTopic>(context, fields)) } })
-}
-
-pub fn to_origin_panel(context: &Context, selection: &Selection) -> Markup {
-    let fields = html! {
-        (window_fields(selection))
-        p.muted { "Each dead letter of this window returns to the partition that it came from." }
-        .toolbar {
-            button { "Send back…" }
-            label.check { input type="checkbox" name="overwrite_keys" value="true"; "Also to compacted and key-indexed topics" }
-        }
-    };
-    view::panel(
-        "Send dead letters back to their origin",
-        html! { .padded { (change::form::<ToOrigin>(context, fields)) } },
-    )
 }
 
 impl IntoTopic {
@@ -226,73 +196,12 @@ impl Change for IntoTopic {
 
     async fn apply(self, context: &Arc<Context>) -> Result<Outcome, Failure> {
         let copy = self.start_copy(&context.client).await?;
-        let destination =
-            Destination::Topic(Box::new(copy), Box::new(self.copied_records(&context.client).await?));
+        let copied = self.copied_records(&context.client).await?;
         let title = format!("Replay {} into {}", self.topic, self.into);
         let selection = self.selection()?;
+        let destination = Destination::Topic(Box::new(copy), Box::new(copied), selection.window);
         let replay =
             open_same(&context.client, &[&self.topic, &self.into], &selection, &self.previewed).await?;
-        start_job(context, title, selection, replay, destination, move |command| self.add_options(command))
-    }
-}
-
-impl ToOrigin {
-    fn selection(&self) -> Result<Selection, Failure> {
-        let (topic, from, length) = (self.topic.clone(), self.from.clone(), self.length.clone());
-        Ok(Selection {
-            pace: Pace::FLAT_OUT,
-            ..Query { topic, from, length, ..Query::default() }.selection(time::now())?
-        })
-    }
-
-    fn add_options(&self, command: CommandLine) -> CommandLine {
-        command.flag("--to-origin", true).flag("--overwrite-keys", self.overwrite_keys)
-    }
-}
-
-impl Change for ToOrigin {
-    const PATH: &'static str = "/changes/send-dead-letters-back";
-    const PREVIEW_TIMEOUT: Duration = DRY_RUN_TIMEOUT.saturating_mul(2);
-
-    async fn preview(&mut self, context: &Arc<Context>) -> Result<Preview, Failure> {
-        let selection = end_in_the_past(&context.client, self.selection()?).await?;
-        Query { from: self.from, length: self.length, .. } = selection.query();
-        let Opened { fingerprint, mut replay, has_deleted } =
-            open(&context.client, &[&self.topic], &selection).await?;
-        self.previewed = fingerprint;
-        let mut sender = OriginSender::new(&context.client, true, self.overwrite_keys);
-        within_time_limit(async {
-            while let Some(record) = replay.next().await {
-                if !matches!(record, Err(ConsumeError::UnreadableBatch { .. })) {
-                    sender.enqueue(&record?).await?;
-                }
-                tokio::task::coop::consume_budget().await;
-            }
-            Ok(())
-        })
-        .await?;
-        let held = selection.held_back(context).await?;
-        Ok(Preview {
-            title: format!("Send the dead letters of {} back?", self.topic),
-            effect: html! {
-                @if has_deleted { p.notice.warning { (DELETED_RECORDS) } }
-                (selection.held_back_notice(&held)) (describe_origins(&sender))
-            },
-            command: Some(self.add_options(selection.command(context))),
-            confirmation: match sender.sent() {
-                0 => Confirmation::NothingToDo,
-                _ if self.overwrite_keys => Confirmation::Destructive("Send back"),
-                _ => Confirmation::Normal("Send back"),
-            },
-        })
-    }
-
-    async fn apply(self, context: &Arc<Context>) -> Result<Outcome, Failure> {
-        let destination =
-            Destination::Origin(Box::new(OriginSender::new(&context.client, false, self.overwrite_keys)));
-        let title = format!("Send the dead letters of {} back", self.topic);
-        let selection = self.selection()?;
-        let replay = open_same(&context.client, &[&self.topic], &selection, &self.previewed).await?;
         start_job(context, title, selection, replay, destination, move |command| self.add_options(command))
     }
 }
@@ -303,7 +212,7 @@ fn window_fields(selection: &Selection) -> Markup {
 }
 
 /// Ends a window that reaches into the future now, unless it has records there. The job and its continuation then leave out
-/// records that arrive after the preview, such as the job's own copies or dead letters that fail again.
+/// records that arrive after the preview, such as the job's own copies.
 async fn end_in_the_past(client: &Client, selection: Selection) -> Result<Selection, Failure> {
     let (window, now) = (selection.window, Timestamp(time::now().0 + 1));
     let is_open = window.from < now && now < window.until;
@@ -358,43 +267,6 @@ async fn within_time_limit<T>(dry_run: impl Future<Output = Result<T, Failure>>)
     })
 }
 
-fn describe_origins(sender: &OriginSender) -> Markup {
-    let columns = [
-        ("Origin", ""),
-        ("Partition", "number"),
-        ("To send", "number"),
-        ("Refused", "number"),
-        ("Reason", "wide"),
-    ];
-    let mut origins: Vec<_> = sender.origins().collect();
-    origins.sort_by_key(|(_, _, summary)| summary.failed == 0);
-    let rows = html! {
-        @for (topic, partition, summary) in origins.iter().take(ORIGINS_SHOWN_MAX) {
-            tr {
-                td.clip { (view::line(topic.as_bytes(), 255)) }
-                td.number { (partition) }
-                td.number { (thousands(summary.sent(true))) }
-                td.number.bad[summary.failed > 0] { (thousands(summary.failed)) }
-                td.wrap { (view::line(summary.describe_failure().unwrap_or_default().as_bytes(), 400)) }
-            }
-        }
-    };
-    html! {
-        p {
-            strong { (sender.summary()) "." }
-            " Every group of the origin receives them again. They also stay in this topic, \
-             so a second run sends them a second time."
-        }
-        @if !origins.is_empty() { (view::table("Origins", &columns, rows)) }
-        @if origins.len() > ORIGINS_SHOWN_MAX {
-            p.muted { "The table shows " (ORIGINS_SHOWN_MAX) " of " (thousands(origins.len() as u64)) " origins." }
-        }
-        @if let Some(skipped) = sender.describe_skipped() { p.notice.warning { "The dry run " (skipped) "." } }
-        @if let Some(unconfirmed) = sender.describe_unconfirmed() { p.notice.warning { (unconfirmed) "." } }
-        @if let Some(repeats) = sender.describe_untrusted_repeats() { p { (repeats) "." } }
-    }
-}
-
 fn start_job(
     context: &Arc<Context>,
     title: String,
@@ -406,8 +278,8 @@ fn start_job(
     let shared = context.clone();
     context.jobs.start(Section::Replay, title, move |job| async move {
         let held = selection.held_back(&shared).await?.describe();
-        let command = |rest: &Continuation| add_options(selection.command_with(&shared, rest.options()));
-        let summary = job::run(&job, &selection, replay, destination, command).await?;
+        let command = |options| add_options(selection.command_with(&shared, options));
+        let summary = job::run(&job, replay, destination, command).await?;
         let summary =
             held.into_iter().fold(summary, |summary, held| format!("{summary} {held} They were not sent."));
         if has_deleted { Err(Failure::failed(summary).hint(DELETED_RECORDS)) } else { Ok(summary) }

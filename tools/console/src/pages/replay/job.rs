@@ -1,8 +1,8 @@
-//! Produces the records of a window as a job. After Stop or a failure, the job shows the command that sends the rest.
+//! Produces the records of a replay as a job. After Stop or a failure, the job shows the command that sends the rest.
 
 use std::time::Duration;
 
-use quire_client::{Compression, ConsumeError, ConsumedRecord, Offset, PartitionIndex, Replay, SendError};
+use quire_client::{Compression, ConsumeError, ConsumedRecord, Replay, SendError};
 use quire_command::failure::Failure;
 use quire_command::output::{counted, thousands};
 use quire_command::replay::continuation::Continuation;
@@ -10,37 +10,36 @@ use quire_command::replay::copied::CopiedRecords;
 use quire_command::replay::copy::Copy;
 use quire_command::replay::to_origin::OriginSender;
 use quire_command::time;
-use quire_protocol::CollectBTree;
 use tokio::time::interval;
 
-use super::selection::{Selection, Window};
+use super::selection::Window;
 use crate::command_line::CommandLine;
 use crate::jobs::Job;
 
 const REPORT_INTERVAL: Duration = Duration::from_millis(250);
 
 pub enum Destination {
-    Topic(Box<Copy>, Box<CopiedRecords>),
+    Topic(Box<Copy>, Box<CopiedRecords>, Window),
     Origin(Box<OriginSender>),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Ending {
-    EndOfWindow,
+    End,
     Stopped,
 }
 
-/// Returns the sentence with the count. `command` builds the command for the part that remains.
+/// Returns the sentence with the count. `command` builds the command for the part that remains, given the options that select it.
 pub async fn run(
     job: &Job,
-    selection: &Selection,
     mut replay: Replay,
     mut destination: Destination,
-    command: impl FnOnce(&Continuation) -> CommandLine,
+    command: impl FnOnce(Vec<(&'static str, String)>) -> CommandLine,
 ) -> Result<String, Failure> {
     let mut unreadable = 0;
-    let ending = send_all(job, selection.window, &mut replay, &mut destination, &mut unreadable).await;
+    let ending = send_all(job, &mut replay, &mut destination, &mut unreadable).await;
     let finished = destination.finish().await;
+    let stored = destination.store_progress(ending == Ok(Ending::End)).await;
     job.report(String::new(), None);
     let mut summary = format!("{}.", destination.summary());
     if let Destination::Origin(sender) = &destination
@@ -49,13 +48,18 @@ pub async fn run(
         summary += &format!(" {unconfirmed}.");
     }
 
-    let ending = ending.and_then(|ending| Ok(finished.map(|()| ending)?));
-    if ending != Ok(Ending::EndOfWindow)
-        && let Some(rest) = destination.continuation(&replay, selection.window)
-    {
-        job.set_continuation(command(&rest));
-        if rest.repeats > 0 {
-            summary += &format!(" The command below may send {} again.", counted(rest.repeats, "record"));
+    let ending = stored.and(ending).and_then(|ending| Ok(finished.map(|()| ending)?));
+    match &destination {
+        _ if ending == Ok(Ending::End) => {}
+        Destination::Origin(_) => job.set_continuation(command(Vec::new())),
+        Destination::Topic(copy, copied, window) => {
+            if let Some(rest) = Continuation::after(copy, copied, replay.ranges(), window.times()) {
+                job.set_continuation(command(rest.options()));
+                if rest.repeats > 0 {
+                    summary +=
+                        &format!(" The command below may send {} again.", counted(rest.repeats, "record"));
+                }
+            }
         }
     }
     ending.map_err(|failure| failure.hint(format!("before it, {summary}")))?;
@@ -72,21 +76,21 @@ pub async fn run(
 
 async fn send_all(
     job: &Job,
-    window: Window,
     replay: &mut Replay,
     destination: &mut Destination,
     unreadable: &mut u64,
 ) -> Result<Ending, Failure> {
     let control = replay.control();
     let records_max = replay.records_max();
-    let mut clock = window.from;
+    let mut clock = if let Destination::Topic(.., window) = destination { Some(window.from) } else { None };
     let mut reports = interval(REPORT_INTERVAL);
     loop {
         tokio::task::coop::consume_budget().await;
         let next = tokio::select! {
             biased;
             _ = reports.tick() => {
-                let progress = format!("{}, of at most {}; at {}", destination.summary(), thousands(records_max), time::show(clock));
+                let at = clock.map(|clock| format!("; at {}", time::show(clock))).unwrap_or_default();
+                let progress = format!("{}, of at most {}{at}", destination.summary(), thousands(records_max));
                 job.report(progress, Some(control.position().handed_out as f64 / records_max.max(1) as f64));
                 continue;
             }
@@ -98,10 +102,15 @@ async fn send_all(
             next = replay.next() => next,
         };
         match next {
-            None => return Ok(Ending::EndOfWindow),
-            Some(Err(ConsumeError::UnreadableBatch { .. })) => *unreadable += 1,
+            None => return Ok(Ending::End),
+            Some(Err(ConsumeError::UnreadableBatch { .. })) => {
+                *unreadable += 1;
+                if let Destination::Origin(sender) = destination {
+                    sender.progress_mut().mark_incomplete();
+                }
+            }
             Some(record) => {
-                clock = clock.max(replay.play_time());
+                clock = clock.map(|clock| clock.max(replay.play_time()));
                 destination.enqueue(record?, replay.compression()).await?;
             }
         }
@@ -111,7 +120,7 @@ async fn send_all(
 impl Destination {
     async fn enqueue(&mut self, record: ConsumedRecord, compression: Compression) -> Result<(), Failure> {
         match self {
-            Destination::Topic(copy, copied) => match copied.should_skip(&record) {
+            Destination::Topic(copy, copied, _) => match copied.should_skip(&record) {
                 true => Ok(copy.skip(&record).await?),
                 false => Ok(copy.enqueue(record, compression).await?),
             },
@@ -121,38 +130,32 @@ impl Destination {
 
     async fn next_ack(&mut self) -> Result<(), SendError> {
         match self {
-            Destination::Topic(copy, _) => copy.next_ack().await,
+            Destination::Topic(copy, ..) => copy.next_ack().await,
             Destination::Origin(sender) => sender.next_ack().await,
         }
     }
 
     async fn finish(&mut self) -> Result<(), SendError> {
         match self {
-            Destination::Topic(copy, _) => copy.finish().await,
+            Destination::Topic(copy, ..) => copy.finish().await,
             Destination::Origin(sender) => sender.finish().await,
         }
     }
 
     fn summary(&self) -> String {
         match self {
-            Destination::Topic(copy, _) => copy.summary(),
+            Destination::Topic(copy, ..) => copy.summary(),
             Destination::Origin(sender) => sender.summary(),
         }
     }
 
-    fn continuation(&mut self, replay: &Replay, window: Window) -> Option<Continuation> {
-        match self {
-            Destination::Topic(copy, copied) => {
-                Continuation::after(copy, copied, replay.ranges(), window.times())
-            }
-            Destination::Origin(sender) => {
-                let next = sender
-                    .next_offsets(false)
-                    .into_iter()
-                    .map(|next| (PartitionIndex(next.partition), Offset(next.next_offset)));
-                Continuation::at(&next.collect_map(), replay.ranges(), window.times())
-            }
+    /// Stores which dead letters were sent back.
+    async fn store_progress(&mut self, has_reached_end: bool) -> Result<(), Failure> {
+        let Destination::Origin(sender) = self else { return Ok(()) };
+        if has_reached_end {
+            sender.progress_mut().mark_end();
         }
+        sender.progress_mut().store().await
     }
 
     /// Says which records were not sent although the job went on.
@@ -161,6 +164,7 @@ impl Destination {
         let failures = sender.origins().filter_map(|(topic, partition, summary)| {
             Some(format!("{topic}, partition {partition}: {}", summary.describe_failure()?))
         });
-        failures.take(super::changes::ORIGINS_SHOWN_MAX).chain(sender.describe_skipped()).collect()
+        let failures = failures.take(super::send_back::ORIGINS_SHOWN_MAX);
+        failures.chain(sender.describe_skipped()).chain(sender.describe_unsent()).collect()
     }
 }

@@ -6,6 +6,7 @@ mod job;
 mod overview;
 mod player;
 mod selection;
+mod send_back;
 mod timeline;
 
 use std::sync::Arc;
@@ -44,8 +45,9 @@ pub fn routes() -> Routes {
         .route("/replay/histogram", get(overview::histogram))
         .route("/replay/extent", get(overview::extent))
         .route("/replay/dead-letters", get(overview::dead_letters))
+        .route("/replay/send-back", get(send_back::page))
         .merge(change::routes::<changes::IntoTopic>())
-        .merge(change::routes::<changes::ToOrigin>())
+        .merge(change::routes::<send_back::ToOrigin>())
 }
 
 async fn page(

@@ -6,12 +6,13 @@ use axum::extract::State;
 use maud::{Markup, html};
 use quire_client::{Client, DeadLetter, Extent, PartitionIndex, Position, Speed, TimeRange, Timestamp};
 use quire_command::failure::Failure;
+use quire_command::group::outstanding::is_dead_letter_topic;
 use quire_command::output::counted;
 use quire_command::replay::span;
 use quire_command::time;
 
 use super::selection::{self, Query, Selection, Window};
-use super::{changes, timeline};
+use super::{send_back, timeline};
 use crate::address;
 use crate::context::Context;
 use crate::pages::records::HeldBack;
@@ -94,17 +95,23 @@ pub async fn extent(
     }))
 }
 
-/// The form that sends dead letters back, if the window has some.
+/// The form that sends dead letters back, if the topic is meant for them or the window has some.
 pub async fn dead_letters(
     State(context): State<Arc<Context>>,
     Params(query): Params<Query>,
 ) -> Result<Fragment, PageError> {
     let selection = query.selection(time::now())?;
-    let mut partitions = timeline::measure(&context.client, &selection, selection.window).await?.partitions;
-    partitions.truncate(SAMPLED_PARTITIONS);
-    let has_some =
-        !partitions.is_empty() && has_dead_letters(&context.client, &selection, partitions).await?;
-    Ok(Fragment(if has_some { changes::to_origin_panel(&context, &selection) } else { Markup::default() }))
+    let topic = context.client.admin().describe_topic_metadata(&selection.topic).await?;
+    if !is_dead_letter_topic(&topic, |_| true) {
+        let mut partitions =
+            timeline::measure(&context.client, &selection, selection.window).await?.partitions;
+        partitions.truncate(SAMPLED_PARTITIONS);
+        if partitions.is_empty() || !has_dead_letters(&context.client, &selection, partitions).await? {
+            return Ok(Fragment(Markup::default()));
+        }
+    }
+    let letters = send_back::count(&context, &topic.name).await?;
+    Ok(Fragment(send_back::panel(&context, &topic.name, letters.as_ref())))
 }
 
 async fn has_dead_letters(
