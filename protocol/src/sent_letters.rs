@@ -175,4 +175,11 @@ mod tests {
             assert!((bytes_max - 40..=bytes_max).contains(&sent.metadata().len()), "{step}");
         }
     }
+
+    #[test]
+    fn every_group_has_a_valid_pool_topic() {
+        assert_eq!(pool_topic("billing-v2"), "billing-v2.dead");
+        assert_eq!(pool_topic("caf\u{e9} a/b"), "caf__a_b.dead");
+        assert_eq!(pool_topic(&"g".repeat(255)).len(), limits::TOPIC_NAME_BYTES_MAX);
+    }
 }

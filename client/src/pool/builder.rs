@@ -40,7 +40,7 @@ impl GroupConsumerBuilder {
             backoff: Backoff { first: Duration::from_millis(100), longest: Duration::from_secs(10) },
             drain_timeout: self.capped_drain_timeout().unwrap_or(DRAIN_TIMEOUT_DEFAULT),
         };
-        let dead_letter_topic = dead_letter_topic::default_name(self.group_name());
+        let dead_letter_topic = quire_protocol::sent_letters::pool_topic(self.group_name());
         let attempt_timeout = self.configured_poll_interval();
         WorkerPoolBuilder { group: self, limits, attempt_timeout, dead_letter_topic }
     }

@@ -29,14 +29,6 @@ const ADDED_HEADER_BYTES_MAX: usize = 2048;
 const RETENTION_SETTINGS: [&str; 2] = ["retention.ms", "retention.bytes"];
 const UNLIMITED: &str = "-1";
 
-/// Returns `<group>.dead`, with `_` for each character that a topic's name cannot have.
-pub(super) fn default_name(group: &str) -> String {
-    const SUFFIX: &str = ".dead";
-    let allowed = |c: char| if c.is_ascii_alphanumeric() || ".-".contains(c) { c } else { '_' };
-    let stem = group.chars().map(allowed).take(limits::TOPIC_NAME_BYTES_MAX - SUFFIX.len());
-    stem.chain(SUFFIX.chars()).collect()
-}
-
 /// Creates the topic if it is missing. `source_bytes_max` is the largest `max.message.bytes` of the consumed topics.
 pub(super) async fn create_or_check(
     client: &Client,
@@ -166,17 +158,5 @@ impl DeadLetterWriter {
                 result => return result.map(drop),
             }
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn every_group_has_a_valid_default_name() {
-        assert_eq!(default_name("billing-v2"), "billing-v2.dead");
-        assert_eq!(default_name("caf\u{e9} a/b"), "caf__a_b.dead");
-        assert_eq!(default_name(&"g".repeat(255)).len(), limits::TOPIC_NAME_BYTES_MAX);
     }
 }
