@@ -16,7 +16,8 @@ use super::partition::{LedShare, TokenStatus};
 use super::{InitialOffset, LEADERS_ACCOUNT, is_temporary, lock};
 use crate::archive::reader::ArchivedLog;
 
-/// How often a partition stores native members' locks. Also how often one without traffic applies changed settings, and is unloaded if it has no session.
+/// How often a partition stores native members' locks. Also how often one without traffic applies changed settings,
+/// and is unloaded if it has no session.
 const TICK: Duration = Duration::from_secs(1);
 /// A session can outlive its member, and so a reset of the group. The token is therefore also checked this often.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);

@@ -169,7 +169,8 @@ impl ShareGroupBuilder {
     /// gets every record that is sent afterwards.
     ///
     /// # Errors
-    /// As [`ShareGroupBuilder::build`]; if a topic does not exist; if the group refuses the member; or if no broker responds within a minute.
+    /// As [`ShareGroupBuilder::build`]; if a topic does not exist; if the group refuses the member; or if no broker responds
+    /// within a minute.
     pub async fn start<H, F>(self, handler: H) -> Result<WorkerPool, PoolError>
     where
         H: FnOnce(Attempt) -> F + Clone + Send + 'static,

@@ -1,8 +1,10 @@
 //! The columns of the [table of topic settings](super::SETTINGS).
 
-use super::values::Values;
+use super::values::{Values, items};
 use super::{SETTINGS, TopicConfig, TopicConfigError};
 use crate::CollectBTree;
+use crate::dead_letter::ORIGINS_SETTING;
+use crate::limits;
 use crate::quantity::Unit;
 
 /// The longest value of a noted setting (bytes).
@@ -165,8 +167,15 @@ impl Setting {
             value: value.chars().take(64).collect(),
             expected,
         };
-        let is_list = values == Values::Replicas || self.name == crate::dead_letter::ORIGINS_SETTING;
-        let max = if is_list { LIST_BYTES_MAX } else { NOTED_VALUE_BYTES_MAX };
+        let has_topic_names = self.name == ORIGINS_SETTING;
+        if has_topic_names && items(value).any(|name| name.len() > limits::TOPIC_NAME_BYTES_MAX) {
+            return Err(invalid("a list of topics".to_owned()));
+        }
+        let max = if values == Values::Replicas || has_topic_names {
+            LIST_BYTES_MAX
+        } else {
+            NOTED_VALUE_BYTES_MAX
+        };
         if value.len() > max {
             return Err(invalid(format!("at most {max} bytes")));
         }

@@ -95,7 +95,7 @@ pub struct ConsumeArgs {
     )]
     group: Option<String>,
     /// Read as a member of this share group, whose members share partitions. A record is accepted once it is written. A new group
-    /// starts at the end, unless its setting share.auto.offset.reset is 'earliest'
+    /// starts at the beginning, unless you have set its share.auto.offset.reset
     #[arg(
         long, value_name = "GROUP", value_parser = quire_command::group::parse_group_name,
         conflicts_with_all = ["group", "from", "_from_beginning", "partition", "until", "merge_by_time"],

@@ -399,6 +399,10 @@ fn dead_letters_show_no_record_to_a_user_who_may_not_read_their_origins() {
         1,
     );
 
+    run(&home, "topic create flights-copy");
+    let warned = home.expect_failure(&words("replay flights --into flights-copy --flat-out"), 1);
+    assert!(warned.contains("\"operator\" gains access to the records of \"salaries\""), "{warned}");
+
     run(&home, "acl add operator consume --topic salaries");
     assert_eq!(home.stdout(&words(&format!("consume flights --no-follow {operator}"))).trim(), "one");
 }

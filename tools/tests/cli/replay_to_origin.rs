@@ -227,6 +227,12 @@ fn a_failed_letter_stays_outstanding_until_it_is_sent_or_marked() {
         "{notes}"
     );
     assert!(replay("--mark-sent --dry-run", 0).starts_with("2 dead letters would be marked as sent"));
+    let advised = notes
+        .lines()
+        .find_map(|line| line.split_once("quire replay dead --to-origin "))
+        .expect("it has a command")
+        .1;
+    assert!(replay(&format!("{advised} --dry-run"), 0).starts_with("1 dead letter would be marked as sent"));
     assert!(replay("--mark-sent --error never", 0).starts_with("1 dead letter marked as sent"));
     dev.create_topic("later", "1");
     assert!(replay("--flat-out", 0).starts_with("1 dead letter sent back, reached"));

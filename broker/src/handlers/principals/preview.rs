@@ -370,7 +370,19 @@ impl Previewer<'_> {
         }
     }
 
+    /// Dead letters have the records of their origins, and only the destination's own list of origins protects those.
     fn check_copy(&mut self, from: &str, to: &str) {
+        let image = self.image;
+        let origins_of = |name: &str| {
+            image.topic_named(name).into_iter().flat_map(|topic| topic.letter_origins()).collect_set()
+        };
+        self.check_new_readers(from, to);
+        for origin in origins_of(from).difference(&origins_of(to)) {
+            self.check_new_readers(origin, to);
+        }
+    }
+
+    fn check_new_readers(&mut self, from: &str, to: &str) {
         let gains = self.image.acls().gains_by_new_name(from, to);
         let readers = gains
             .iter()

@@ -34,8 +34,8 @@ pub(crate) async fn set_up(caller: &Caller, group: &str, stated: &Overrides) -> 
         wanted.extend([(keys::OFFSET_RESET, "earliest".into()), (keys::ISOLATION, "read_committed".into())]);
     }
     let before = image.group_overrides(group);
-    // A user who has named a dead-letter topic without copies has chosen Kafka's letters.
-    if before.contains_key(keys::DEAD_LETTER_TOPIC) {
+    // A user who has made a dead-letter topic, and has named it without copies, has chosen Kafka's letters and their readers.
+    if before.contains_key(keys::DEAD_LETTER_TOPIC) && !image.has_guarded_letters(group) {
         wanted.retain(|(name, _)| *name != keys::COPY_RECORD);
     }
     wanted.retain(|(name, _)| !before.contains_key(*name));

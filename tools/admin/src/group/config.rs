@@ -44,6 +44,7 @@ pub(super) async fn run(client: &Client, args: &ConfigArgs) -> Result<(), Failur
     let Some(group) = &args.group else { return list(client, args.output.json).await };
     if !args.set.is_empty() || !args.unset.is_empty() {
         preview_dead_letters(client, group, &args.set).await;
+        warn_of_dropped_jobs(client, group, args).await;
         client.admin().alter_group_config(group, convert_units(&args.set)?, args.unset.clone()).await?;
     }
     if args.set.iter().any(|(name, _)| name == OFFSET_RESET)
@@ -114,6 +115,20 @@ fn convert_units(given: &[(String, String)]) -> Result<BTreeMap<String, String>,
         }
     }
     Ok(set)
+}
+
+/// Warns if the change takes the dead-letter topic from a share group.
+async fn warn_of_dropped_jobs(client: &Client, group: &str, args: &ConfigArgs) {
+    let is_removed = args.unset.iter().any(|key| key == DEAD_LETTER_TOPIC)
+        || args.set.iter().any(|(key, value)| key == DEAD_LETTER_TOPIC && value.trim().is_empty());
+    if is_removed
+        && let Ok(report) = client.admin().group_report(group).await
+        && report.share.is_some_and(|share| share.dead_letter_topic.is_some())
+    {
+        output::note(
+            "warning: without a dead-letter topic the group drops every job that fails, also those that wait for their letters now",
+        );
+    }
 }
 
 /// Warns if the new settings have records copied into a dead-letter topic that more users may read.

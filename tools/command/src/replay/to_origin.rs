@@ -405,12 +405,23 @@ impl OriginSender {
 
     /// Says what to do about the records that failed or were skipped, if there were any.
     pub fn describe_unsent(&self) -> Option<String> {
-        (self.has_unsent() && !self.is_dry_run()).then(|| {
-            format!(
-                "records that were not sent stay outstanding; to give them up, select them and mark them as sent: {}",
-                advice!("replay {} --to-origin --mark-sent --dry-run", self.progress.topic_name())
+        if self.is_dry_run() {
+            return None;
+        }
+        // The command names one record, because a wider selection could give up letters that this run has not tried.
+        let failed = self.origins.values().filter_map(|origin| origin.first_failed);
+        let SourcePosition { partition, offset } =
+            failed.chain(self.first_not_dead_letter).min_by_key(|at| (at.partition, at.offset))?;
+        Some(format!(
+            "records that were not sent stay outstanding; to give the first of them up: {}",
+            advice!(
+                "replay {} --to-origin --mark-sent --partition {} --from {} --until {}",
+                self.progress.topic_name(),
+                partition,
+                offset,
+                offset + 1
             )
-        })
+        ))
     }
 
     /// Returns the warning about records that are not dead letters, if there were any.

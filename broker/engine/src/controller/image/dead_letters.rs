@@ -25,7 +25,9 @@ impl Image {
     pub fn has_guarded_letters(&self, group: &str) -> bool {
         let Some(name) = self.group_config(group).share.dead_letter_topic else { return false };
         self.topic_named(&name).is_none_or(|topic| topic.letter_origins().next().is_some())
-            || self.automatic_settings(group).any(|setting| setting == keys::DEAD_LETTER_TOPIC)
+            || self
+                .automatic_settings(group)
+                .any(|setting| [keys::DEAD_LETTER_TOPIC, keys::COPY_RECORD].contains(&setting))
     }
 
     /// If the operation reads a guarded topic, returns an origin that the requester may not read.

@@ -1,7 +1,5 @@
 //! Creates a share group's dead-letter topic for its first letter, and adds the origins of later letters.
 
-use std::collections::BTreeMap;
-
 use quire_protocol::dead_letter::{ORIGINS_SETTING, TOPIC_SETTING};
 use quire_protocol::topic_config::TopicConfigError;
 use quire_protocol::topic_config::values::items;
@@ -14,7 +12,7 @@ use crate::controller::features::raise_level;
 use crate::controller::image::features::Feature;
 use crate::controller::image::group_configs::OWNER;
 use crate::controller::image::records::Record;
-use crate::controller::image::settings::ConfigNotes;
+use crate::controller::image::settings::{ConfigNotes, RETENTION_KEYS, UNLIMITED};
 use crate::controller::image::{Image, Topic};
 use crate::controller::refusal::Result;
 
@@ -34,10 +32,15 @@ pub(in crate::controller) fn prepare(
     let inherited =
         image.topic_named(origin).into_iter().chain(existing).flat_map(|topic| topic.letter_origins());
     let origins = Vec::from_iter(inherited.chain([origin]).collect_set()).join(",");
-    let mut config = BTreeMap::from([(ORIGINS_SETTING.to_owned(), origins)]);
+    let mut config = [(ORIGINS_SETTING.to_owned(), origins)].into_iter().collect_map();
 
     let mut records = raise_level(image, Feature::DeadLetterOrigins.level())?;
     if let Some(topic) = existing {
+        // A user has made the topic in advance. Its letters expire only by a retention that the user has chosen.
+        if topic.letter_origins().next().is_none() {
+            let inherited = RETENTION_KEYS.into_iter().filter(|name| !topic.has_own_value(name));
+            config.extend(inherited.map(|name| (name.to_owned(), UNLIMITED.to_owned())));
+        }
         let mut settings = SettingsBuilder::of(topic);
         settings.set(config)?;
         let (config, notes) = settings.finish()?;

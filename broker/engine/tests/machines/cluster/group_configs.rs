@@ -229,7 +229,7 @@ fn first_letter_creates_a_topic_that_lists_every_origin() {
         unset_config: vec!["dead.letter.origins".into()],
         ..AlterTopic::default()
     };
-    let mut controller = Controller::with_image(Image::clone(&image).into());
+    let mut controller = Controller::with_image(Image::clone(image).into());
     assert!(
         controller.decide(Timestamp::NONE, &mut SplitMix64::new(0), Request::AlterTopic(shortened)).is_err()
     );

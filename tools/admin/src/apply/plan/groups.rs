@@ -19,7 +19,8 @@ impl Planner<'_> {
         let before = &stored.overrides;
         let mut after = before.clone();
         if self.prune.contains(&Prune::Settings) {
-            after.clear();
+            // Without these settings the group would drop its failed jobs, so only an explicit change removes them.
+            after.retain(|key, _| key.starts_with("errors.deadletterqueue."));
         }
         after.extend(wanted.config.clone());
         if let Err(why) = checks::check_group_timing(&after) {
