@@ -96,7 +96,8 @@ fn repeatable_topic_changes_survive_the_loss_of_the_controller() {
     let controller = three.status(1)["controller"].as_u64().expect("there is one") as u32;
     three.pause(controller);
     let profile = format!("--profile broker-{}", controller % 3 + 1);
-    let changes = ["create u --replicas 2 --if-not-exists", "alter t --config retention.ms=3600000"];
+    // If the paused broker leads the topic, the command cannot count the records that the retention would delete, and asks.
+    let changes = ["create u --replicas 2 --if-not-exists", "alter t --config retention.ms=3600000 --yes"];
     for running in changes.map(|change| three.home.spawn(&words(&format!("{profile} topic {change}")))) {
         let ended = running.end();
         assert!(ended.status.success(), "{}", text(&ended.stderr));
