@@ -193,8 +193,9 @@ impl<M: Clone + PartialEq> SharePartition<M> {
         let mut has_suspect = self.holds_suspect(member);
         let (locks_left, bound_left) =
             (self.locks_left(), UNFINISHED_MAX.saturating_sub(self.runs.unfinished()));
-        // The records that get their first delivery, and the offset after those and the skipped ones.
-        let (mut added, mut in_flight_end) = (0, self.runs.in_flight_end());
+        // The number of records that get their first delivery.
+        let mut added = 0;
+        let mut in_flight_end = self.runs.in_flight_end();
 
         'batches: for batch in batches {
             let delivers = batch.kind == BatchKind::Records

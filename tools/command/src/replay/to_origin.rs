@@ -26,7 +26,7 @@ const ORIGINS_MAX: usize = 100_000;
 const UNCONFIRMED_LISTED_MAX: usize = 20;
 const TRUST_ADVICE: &str = "--trust-letters sends it anyway";
 
-/// What a run does with the letters that it selects.
+/// The action that a run applies to the letters that it selects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Action {
     /// Sends them to their origins.

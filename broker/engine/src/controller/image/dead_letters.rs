@@ -1,4 +1,4 @@
-//! Who may read a dead-letter topic.
+//! The permissions that the readers of a dead-letter topic need.
 //!
 //! Letters hold copies of other topics' records. A topic that the brokers have set up lists those topics as its *origins*, and its
 //! readers need the permission to read each origin too. Such a topic is *guarded*.

@@ -184,7 +184,8 @@ impl GroupUpdate<'_> {
                 }
             }
         };
-        let (mut state, written_in) = (known.state.clone(), known.written_in);
+        let written_in = known.written_in;
+        let mut state = known.state.clone();
         let age = known.age(self.now);
         state.change_waits(|wait| wait.saturating_sub(age));
 
