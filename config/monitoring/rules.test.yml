@@ -20,6 +20,45 @@ tests:
               summary: Prometheus cannot scrape one.
               runbook: docs/monitoring.md#quirebrokernotscraped
 
+  # Broker one is killed every five minutes, and broker two is restarted twice.
+  - interval: 1m
+    input_series:
+      - series: 'quire_start_time_seconds{job="quire",instance="one"}'
+        values: 0x59 stale 3660x3 stale 3960x3 stale 4260x60
+      - series: 'quire_start_time_seconds{job="quire",instance="two"}'
+        values: 0x59 stale 3660x3 stale 3960x65
+    alert_rule_test:
+      - {alertname: QuireBrokerRestarting, eval_time: 69m}
+      - {alertname: QuireBrokerRestarting, eval_time: 2h}
+      - alertname: QuireBrokerRestarting
+        eval_time: 72m
+        exp_alerts:
+          - exp_labels: {job: quire, severity: warning, instance: "one"}
+            exp_annotations:
+              summary: one has restarted at least three times in 30 minutes.
+              runbook: docs/monitoring.md#quirebrokerrestarting
+
+  # Alerts keep the namespace through aggregations, joins and recording rules.
+  - interval: 1m
+    input_series:
+      - series: 'quire_ready{job="quire",namespace="shop",instance="one"}'
+        values: 1x120
+      - series: 'quire_controller_active{job="quire",namespace="shop",instance="one"}'
+        values: 1x59 0x60
+      - series: 'quire_replica_high_watermark{job="quire",namespace="shop",instance="one",topic="t",partition="0"}'
+        values: 5x59 9x60
+      - series: 'quire_group_committed_offset{job="quire",namespace="shop",instance="two",group="g",topic="t",partition="0"}'
+        values: 5x120
+      - series: 'quire_group_members{job="quire",namespace="shop",instance="two",group="g"}'
+        values: 1x120
+    promql_expr_test:
+      - {expr: ALERTS, eval_time: 59m}
+      - expr: count by (alertname, namespace) (ALERTS)
+        eval_time: 2h
+        exp_samples:
+          - {labels: '{alertname="QuireNoController",namespace="shop"}', value: 1}
+          - {labels: '{alertname="QuireGroupStalled",namespace="shop"}', value: 1}
+
   - interval: 1m
     input_series:
       - series: 'quire_findings{job="quire",instance="one",check="unclean-election",severity="event"}'

@@ -1,44 +1,45 @@
 # Prometheus rules for Quire. Each cluster is one scrape job. docs/monitoring.md says what to do about each alert.
+# Every rule keeps the label `namespace`, because the Prometheus Operator routes alerts by it.
 groups:
   - name: quire
     rules:
       # A coordinator has the committed offsets, and other brokers have the logs: these rules join them.
       - record: partition:quire_high_watermark:max
-        expr: max by (job, topic, partition) (quire_replica_high_watermark)
+        expr: max by (job, namespace, topic, partition) (quire_replica_high_watermark)
       - record: group_partition:quire_committed_offset:max
-        expr: max by (job, group, topic, partition) (quire_group_committed_offset)
+        expr: max by (job, namespace, group, topic, partition) (quire_group_committed_offset)
       # A share group can have finished records after its start offset.
       - record: group_partition:quire_lag_records:max
         expr: >-
           clamp_min(partition:quire_high_watermark:max
-          - on (job, topic, partition) group_right () max by (job, group, topic, partition) (
+          - on (job, namespace, topic, partition) group_right () max by (job, namespace, group, topic, partition) (
           quire_group_committed_offset + quire_share_finished_records or quire_group_committed_offset), 0)
       # How long producers take to write that many records. Absent while they write nothing.
       - record: group_partition:quire_lag_seconds:estimate
         expr: >-
           group_partition:quire_lag_records:max
-          / on (job, topic, partition) group_left () (deriv(partition:quire_high_watermark:max[10m]) > 0)
+          / on (job, namespace, topic, partition) group_left () (deriv(partition:quire_high_watermark:max[10m]) > 0)
       # A coordinator measures these itself, so they need no series of partitions. The rules hide its moves between brokers.
       - record: group_topic:quire_lag_seconds:max
-        expr: max by (job, group, topic) (quire_group_lag_seconds)
+        expr: max by (job, namespace, group, topic) (quire_group_lag_seconds)
       - record: group_topic:quire_unattended_seconds:max
-        expr: max by (job, group, topic) (quire_group_unattended_seconds)
+        expr: max by (job, namespace, group, topic) (quire_group_unattended_seconds)
       # Below 0, retention has deleted records that the group did not process.
       - record: group_partition:quire_retention_margin_records:min
         expr: >-
           group_partition:quire_committed_offset:max
-          - on (job, topic, partition) group_left () max by (job, topic, partition) (quire_replica_start_offset)
+          - on (job, namespace, topic, partition) group_left () max by (job, namespace, topic, partition) (quire_replica_start_offset)
       # Brokers are scraped at different moments, so this is exact only to the records of one scrape interval.
       - record: replica:quire_lag_records:max
         expr: >-
           clamp_min(partition:quire_high_watermark:max
-          - on (job, topic, partition) group_right () quire_replica_end_offset, 0)
+          - on (job, namespace, topic, partition) group_right () quire_replica_end_offset, 0)
       # Absent while the disk does not fill.
       - record: instance:quire_disk_full_seconds:estimate
         expr: quire_disk_free_bytes / (-deriv(quire_disk_free_bytes[1h]) > 0)
 
       - alert: QuireRecordsMayBeLost
-        expr: max by (job, check) (quire_findings{severity="event"}) > 0
+        expr: max by (job, namespace, check) (quire_findings{severity="event"}) > 0
         labels: {severity: critical}
         annotations:
           summary: "Records may have been lost or skipped: {{ $labels.check }}."
@@ -47,7 +48,7 @@ groups:
       # Every error that fails `quire cluster status`, except those whose own alerts below fire sooner.
       - alert: QuireNeedsAction
         expr: >-
-          max by (job, check) (quire_findings{severity="error",
+          max by (job, namespace, check) (quire_findings{severity="error",
           check!~"broker-down|broker-slow|cannot-write|clock-wrong|partitions-offline|partitions-below-minimum|transaction-hanging"}) > 0
         for: 5m
         labels: {severity: critical}
@@ -63,7 +64,7 @@ groups:
           runbook: docs/monitoring.md#quireloglinesdropped
 
       - alert: QuireNoController
-        expr: count by (job) (max_over_time(quire_ready[1d])) unless on (job) quire_controller_active == 1
+        expr: count by (job, namespace) (max_over_time(quire_ready[1d])) unless on (job, namespace) quire_controller_active == 1
         for: 1m
         labels: {severity: critical}
         annotations:
@@ -71,7 +72,7 @@ groups:
           runbook: docs/monitoring.md#quirenocontroller
 
       - alert: QuirePartitionsOffline
-        expr: count by (job, topic) (max by (job, topic, partition) (quire_partition_state{state="offline"}))
+        expr: count by (job, namespace, topic) (max by (job, namespace, topic, partition) (quire_partition_state{state="offline"}))
         for: 1m
         labels: {severity: critical}
         annotations:
@@ -79,7 +80,8 @@ groups:
           runbook: docs/monitoring.md#quirepartitionsoffline
 
       - alert: QuirePartitionsBelowMinimum
-        expr: count by (job, topic) (max by (job, topic, partition) (quire_partition_state{state="below_min_in_sync"}))
+        expr: >-
+          count by (job, namespace, topic) (max by (job, namespace, topic, partition) (quire_partition_state{state="below_min_in_sync"}))
         for: 1m
         labels: {severity: critical}
         annotations:
@@ -87,7 +89,7 @@ groups:
           runbook: docs/monitoring.md#quirepartitionsbelowminimum
 
       - alert: QuirePartitionsUnderReplicated
-        expr: count by (job, topic) (max by (job, topic, partition) (quire_partition_state{state="under_replicated"}))
+        expr: count by (job, namespace, topic) (max by (job, namespace, topic, partition) (quire_partition_state{state="under_replicated"}))
         for: 10m
         labels: {severity: warning}
         annotations:
@@ -95,12 +97,20 @@ groups:
           runbook: docs/monitoring.md#quirepartitionsunderreplicated
 
       - alert: QuireBrokerDown
-        expr: max by (job, broker) (quire_broker_fenced) == 1
+        expr: max by (job, namespace, broker) (quire_broker_fenced) == 1
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "Broker {{ $labels.broker }} is fenced."
           runbook: docs/monitoring.md#quirebrokerdown
+
+      # A broker that restarts quickly is never down for long enough to raise the other alerts.
+      - alert: QuireBrokerRestarting
+        expr: changes(quire_start_time_seconds[30m]) >= 3
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has restarted at least three times in 30 minutes."
+          runbook: docs/monitoring.md#quirebrokerrestarting
 
       - alert: QuireBrokerNotReady
         expr: quire_ready == 0
@@ -112,7 +122,7 @@ groups:
 
       # Its peers may find the broker healthy, while the network between it and the clients has failed.
       - alert: QuireBrokerNotScraped
-        expr: up == 0 and on (job, instance) max_over_time(quire_ready[1d]) >= 0
+        expr: up == 0 and on (job, namespace, instance) max_over_time(quire_ready[1d]) >= 0
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -214,11 +224,11 @@ groups:
 
       - alert: QuireGroupStalled
         expr: >-
-          count by (job, group, topic) (
+          count by (job, namespace, group, topic) (
           min_over_time(group_partition:quire_lag_records:max[10m]) > 0
           and changes(group_partition:quire_committed_offset:max[10m]) == 0
-          and on (job, group) quire_group_members > 0
-          unless on (job, group) quire_group_paused)
+          and on (job, namespace, group) quire_group_members > 0
+          unless on (job, namespace, group) quire_group_paused)
         for: 10m
         labels: {severity: warning}
         annotations:
@@ -231,7 +241,7 @@ groups:
           group_topic:quire_lag_seconds:max > 300
           and min_over_time(group_topic:quire_lag_seconds:max[5m]) > min_over_time(group_topic:quire_lag_seconds:max[5m] offset 10m) + 10
           unless group_topic:quire_unattended_seconds:max > 600
-          unless on (job, group) quire_group_paused
+          unless on (job, namespace, group) quire_group_paused
         for: 15m
         labels: {severity: critical}
         annotations:
@@ -239,7 +249,7 @@ groups:
           runbook: docs/monitoring.md#quiregrouplaggrowing
 
       - alert: QuireGroupWithoutMembers
-        expr: group_topic:quire_unattended_seconds:max > 600 unless on (job, group) quire_group_paused
+        expr: group_topic:quire_unattended_seconds:max > 600 unless on (job, namespace, group) quire_group_paused
         for: 5m
         labels: {severity: critical}
         annotations:
@@ -250,7 +260,7 @@ groups:
       - alert: QuireGroupPaused
         expr: >-
           group_topic:quire_lag_seconds:max
-          * on (job, group) group_left (principal) topk by (job, group) (1, quire_group_paused) > 300
+          * on (job, namespace, group) group_left (principal) topk by (job, namespace, group) (1, quire_group_paused) > 300
         for: 15m
         labels: {severity: warning}
         annotations:
@@ -259,7 +269,7 @@ groups:
 
       # The counter's first sample can already include the records, so its increase would miss them.
       - alert: QuireShareGroupGivingUp
-        expr: min by (job, group, topic) (quire_share_given_up_age_seconds) < 3600
+        expr: min by (job, namespace, group, topic) (quire_share_given_up_age_seconds) < 3600
         labels: {severity: warning}
         annotations:
           summary: "Records of {{ $labels.topic }} have reached the delivery limit of group {{ $labels.group }}."
@@ -268,9 +278,9 @@ groups:
       # A series with a group belongs to a topic that only its name GROUP.dead marks, so that group must exist.
       - alert: QuireDeadLettersOutstanding
         expr: >-
-          max by (job, topic) (
+          max by (job, namespace, topic) (
           quire_dead_letters_outstanding{group=""}
-          or (quire_dead_letters_outstanding and on (job, group) quire_group_members)) > 0
+          or (quire_dead_letters_outstanding and on (job, namespace, group) quire_group_members)) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -278,7 +288,7 @@ groups:
           runbook: docs/monitoring.md#quiredeadlettersoutstanding
 
       - alert: QuireTransactionHanging
-        expr: max by (job, topic, partition, producer_id, group) (quire_transaction_hanging) == 1
+        expr: max by (job, namespace, topic, partition, producer_id, group) (quire_transaction_hanging) == 1
         for: 1m
         labels: {severity: critical}
         annotations:
@@ -295,7 +305,7 @@ groups:
 
       - alert: QuireRetentionOvertakingGroup
         expr: >-
-          count by (job, group, topic) (
+          count by (job, namespace, group, topic) (
           predict_linear(group_partition:quire_retention_margin_records:min[1h], 4 * 3600) < 0
           and group_partition:quire_lag_records:max > group_partition:quire_retention_margin_records:min)
         for: 15m
@@ -352,7 +362,7 @@ groups:
           runbook: docs/monitoring.md#quirearchiveshared
 
       - alert: QuireMirrorHalted
-        expr: sum by (job, source) (quire_mirror_halted_partitions) > 0
+        expr: sum by (job, namespace, source) (quire_mirror_halted_partitions) > 0
         for: 1m
         labels: {severity: critical}
         annotations:
@@ -360,7 +370,7 @@ groups:
           runbook: docs/monitoring.md#quiremirrorhalted
 
       - alert: QuireMirrorIncomplete
-        expr: max by (job, source) (quire_mirror_omissions) > 0
+        expr: max by (job, namespace, source) (quire_mirror_omissions) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -368,7 +378,7 @@ groups:
           runbook: docs/monitoring.md#quiremirrorincomplete
 
       - alert: QuireMirrorLagging
-        expr: max by (job, source) (quire_mirror_lag_seconds) > 60
+        expr: max by (job, namespace, source) (quire_mirror_lag_seconds) > 60
         for: 10m
         labels: {severity: warning}
         annotations:
@@ -376,7 +386,7 @@ groups:
           runbook: docs/monitoring.md#quiremirrorlagging
 
       - alert: QuireFailoverLossHigh
-        expr: max by (job, source) (quire_mirror_failover_loss_seconds) > 30
+        expr: max by (job, namespace, source) (quire_mirror_failover_loss_seconds) > 30
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -384,7 +394,7 @@ groups:
           runbook: docs/monitoring.md#quirefailoverlosshigh
 
       - alert: QuireMirrorOffsetsStale
-        expr: max by (job, source) (quire_mirror_group_offsets_age_seconds) > 300
+        expr: max by (job, namespace, source) (quire_mirror_group_offsets_age_seconds) > 300
         for: 5m
         labels: {severity: warning}
         annotations:

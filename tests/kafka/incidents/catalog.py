@@ -15,4 +15,4 @@ MODULES = [archive, brokers, certificates, copies, disks, mirrors, network]
 SCENARIOS = {name: one for module in MODULES for name, one in vars(module).items() if isinstance(one, Scenario)} | FAULTS
 
 PROVOKED = {check for scenario in SCENARIOS.values() for check in scenario.checks}
-assert PROVOKED == set(CHECKS) - NOT_PROVOKED, f"scenarios and docs/findings.md differ: {PROVOKED ^ (set(CHECKS) - NOT_PROVOKED)}"
+assert PROVOKED == set(CHECKS) - NOT_PROVOKED, f"scenarios and docs/monitoring.md differ: {PROVOKED ^ (set(CHECKS) - NOT_PROVOKED)}"

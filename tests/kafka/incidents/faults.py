@@ -113,6 +113,6 @@ FAULTS = {
     "no_udp": on_any_host(firewall("meta l4proto udp")),
     "no_tcp": on_any_host(firewall("meta l4proto tcp")),
     "closed_peer_port": on_any_host(firewall("udp dport 9441")),
-    # No broker can see this fault. docs/findings.md says so, under address-unreachable.
+    # No broker can see this fault. docs/monitoring.md says so, under address-unreachable.
     "closed_kafka_port": on_any_host(firewall("tcp dport 9092"), may_lack_alert=True),
 }

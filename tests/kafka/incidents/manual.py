@@ -1,10 +1,10 @@
-"""Reads the promises of docs/findings.md: each check's severity and alert. A Rust test compares the page with the table."""
+"""Reads the promises of docs/monitoring.md: each check's severity and alert. A Rust test compares the page with the table."""
 import re
 from typing import NamedTuple
 
 from harness.installs import HERE
 
-SEVERITIES = {"Events": "event", "Errors": "error", "Warnings": "warning", "Information": "info"}
+from .prometheus import RULES
 
 
 class Check(NamedTuple):
@@ -15,16 +15,16 @@ class Check(NamedTuple):
 
 
 def read_checks() -> dict[str, Check]:
+    # QuireNeedsAction leaves out these errors, whose own alerts fire sooner.
+    with_own_alert = re.findall(r'check!~"(.*?)"', RULES.read_text())[0].split("|")
     checks = {}
-    for section in (HERE.parent.parent / "docs/findings.md").read_text().split("\n## ")[1:]:
-        title, *entries = section.split("\n### ")
-        severity = SEVERITIES[title.strip()]
-        for entry in entries:
-            name = entry.split()[0]
-            has_metric = "No metric shows" not in entry
-            general = {"event": f"QuireRecordsMayBeLost {name}", "error": f"QuireNeedsAction {name}"}.get(severity)
-            own = re.search(r"Alert: \[(\w+)\]", entry)
-            checks[name] = Check(severity, own[1] if own else general if has_metric else None, has_metric)
+    for entry in re.split(r"\n#+ ", (HERE.parent.parent / "docs/monitoring.md").read_text()):
+        heading, *lines = entry.splitlines()
+        for line in lines:
+            for name, severity in re.findall(r"`([a-z-]+)` \((event|error|warning|info)\)", line):
+                has_metric = "No metric shows" not in line
+                general = {"event": f"QuireRecordsMayBeLost {name}", "error": f"QuireNeedsAction {name}"}.get(severity)
+                checks[name] = Check(severity, heading if name in with_own_alert else general if has_metric else None, has_metric)
     return checks
 
 

@@ -19,7 +19,7 @@ VERDICTS = {
     "replicas-suspect": r"replicas? may lack acknowledged records",
 }
 # These alerts describe a trend or the last minutes, so they outlast their cause.
-LINGERING = {"QuireDiskFilling", "QuireGroupStalled", "QuireRetentionOvertakingGroup"}
+LINGERING = {"QuireBrokerRestarting", "QuireDiskFilling", "QuireGroupStalled", "QuireRetentionOvertakingGroup"}
 
 
 class Operator:

@@ -268,11 +268,6 @@ fn every_command_of_the_tour_works() -> Result<()> {
 }
 
 #[test]
-fn every_command_for_running_groups_works() -> Result<()> {
-    run_page_commands("docs/running-groups.md")
-}
-
-#[test]
 fn every_command_for_operators_works() -> Result<()> {
     run_page_commands("docs/deploying.md")
 }

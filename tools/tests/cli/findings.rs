@@ -12,7 +12,7 @@ use crate::outages::fetch_admin_page;
 use crate::support::{Dev, Home, words};
 use crate::three::ThreeBrokers;
 
-const MANUAL: &str = include_str!("../../../docs/findings.md");
+const MANUAL: &str = include_str!("../../../docs/monitoring.md");
 const RULES: &str = include_str!("../../../config/monitoring/rules.yml");
 
 /// Returns each check's severity and count from the metric `quire_findings`.
@@ -37,7 +37,7 @@ fn admin_of(dev: &Dev) -> &str {
 }
 
 #[test]
-fn every_check_has_a_heading_and_every_error_an_alert() {
+fn every_check_has_an_entry_and_every_error_an_alert() {
     let dev = Dev::start();
     let checks = scrape(admin_of(&dev));
     let excluded = RULES
@@ -50,18 +50,14 @@ fn every_check_has_a_heading_and_every_error_an_alert() {
 
     for (check, (severity, count)) in &checks {
         assert_eq!(*count, 0, "a new cluster has the finding {check}");
-        let (before, text) =
-            MANUAL.split_once(&format!("\n### {check}\n")).unwrap_or_else(|| panic!("no heading {check}"));
-        let section = before.rsplit("\n## ").next().expect("a section").to_lowercase();
-        assert!(section.starts_with(severity), "{check} is no {severity} in the manual");
+        let mention = format!("`{check}` ({severity})");
+        let (before, _) =
+            MANUAL.split_once(&mention).unwrap_or_else(|| panic!("the runbook lacks {mention}"));
 
-        // The general alert leaves out only checks that name an alert of their own.
-        let text = text.split("\n#").next().expect("a paragraph");
-        let mut alerts = RULES.split("- alert: ").skip(1).filter_map(|rule| rule.lines().next());
-        assert!(
-            !excluded.contains(&check.as_str()) || alerts.any(|alert| text.contains(alert)),
-            "{check} reaches no alert"
-        );
+        // The general alert leaves out only checks that stand under an alert of their own.
+        let heading = before.lines().rfind(|line| line.starts_with('#')).expect("a heading");
+        let has_own_alert = heading.starts_with("### Quire") && heading != "### QuireNeedsAction";
+        assert!(!excluded.contains(&check.as_str()) || has_own_alert, "{check} reaches no alert");
     }
     let status = dev.home.stdout(&words("cluster status"));
     assert!(status.starts_with("all well\n") && !status.contains("rollback"), "{status}");
