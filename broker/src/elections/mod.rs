@@ -33,7 +33,7 @@ const RESPONSE_TIME_MAX: Duration = Duration::from_secs(3);
 /// A survey for which no request has arrived for this long is discarded, because a failing disk loses more records as time passes.
 const SURVEY_IDLE_MAX: Duration = Duration::from_secs(5);
 const AUTO_ELECTION_INTERVAL: Duration = Duration::from_millis(500);
-/// An automatic election among suspects waits this long for replicas that cannot be read. After a restart of the whole cluster, the
+/// An automatic election among suspect or returning replicas waits this long for replicas that cannot be read. After a restart of the whole cluster, the
 /// broker with the most records may be the last to start.
 const OFFLINE_REPLICA_WAIT: Duration = Duration::from_secs(30);
 
@@ -223,7 +223,7 @@ impl ElectionWait {
     }
 }
 
-/// Elects among suspect replicas for topics with `unclean.leader.election.enable`, while this broker is the active controller.
+/// Elects among suspect or returning replicas for topics with `unclean.leader.election.enable`, while this broker is the active controller.
 async fn run_unclean_elections(cluster: ClusterView) {
     let mut images = cluster.metadata.changes();
     let mut pending: HashMap<TopicPartition, ElectionWait> = HashMap::new();
@@ -267,7 +267,7 @@ async fn elect_unclean(cluster: &ClusterView, image: &Image, id: TopicPartition,
         Ok(_) => {
             tracing::warn!(
                 partition, leader = %plan.leader, lost_offsets = plan.lost_offsets(),
-                "elected a suspect replica, as the topic allows"
+                "elected a replica that may lack records, as the topic allows"
             )
         }
         Err(error) => tracing::debug!(partition, %error, "the unclean election is repeated"),

@@ -30,11 +30,13 @@ pub(crate) struct ReconcileContext<'a> {
     pub suspect: Option<BrokerId>,
     /// A broker that has just restarted.
     pub restarted: Option<BrokerId>,
+    /// The whole cluster may be starting, so an automatic unclean election must first wait for the other replicas.
+    pub defers_unclean: bool,
 }
 
 impl<'a> ReconcileContext<'a> {
     pub fn new(image: &'a Image, topic: &'a Topic) -> ReconcileContext<'a> {
-        ReconcileContext { image, topic, suspect: None, restarted: None }
+        ReconcileContext { image, topic, suspect: None, restarted: None, defers_unclean: false }
     }
 
     pub fn min_in_sync(&self) -> usize {
@@ -116,6 +118,7 @@ fn ensure_leader(context: ReconcileContext<'_>, partition: &mut Partition) -> bo
         partition.in_sync = vec![leader];
         partition.eligible.retain(|id| *id != leader);
     } else if context.topic.config.is_unclean_election_enabled
+        && !context.defers_unclean
         && !election_needs_logs(context.image, partition)
     {
         return elect_any_replica(context.image, partition);

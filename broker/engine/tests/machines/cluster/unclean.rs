@@ -94,3 +94,25 @@ fn a_cancellation_without_a_leader_must_keep_an_eligible_replica() {
         assert!(cluster.partition(id).replicas.contains(&BrokerId(last)));
     }
 }
+
+/// The first broker of a cluster that starts again must not cost the records that only the others have.
+#[test]
+fn an_automatic_election_waits_for_the_other_replicas_when_a_broker_returns() {
+    let (mut cluster, id) = Cluster::with_three_brokers("1");
+    cluster.set_topic_config("unclean.leader.election.enable", "true");
+    for broker in [0, 1, 2] {
+        cluster.fence(broker);
+    }
+
+    for broker in [0, 1, 2] {
+        assert_eq!(cluster.partition(id).leader, None, "before broker {broker} returns");
+        let registration = cluster.registration(broker);
+        cluster.request(Request::RegisterBroker(registration));
+        cluster.unfence(broker);
+    }
+    assert_eq!(cluster.partition(id).leader, Some(BrokerId(2)));
+    assert_eq!(cluster.partition(id).unclean_epoch, None);
+
+    cluster.fence(2);
+    cluster.assert_state_ends(id, " () recovering");
+}
