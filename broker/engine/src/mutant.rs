@@ -58,6 +58,8 @@ pub enum Mutant {
     SequenceBeforeCondition,
     /// No other batch is appended between a lookup by key and the decisions that use it.
     LookupAtLogEnd,
+    /// A partition that waits for a disk read is served as soon as no other one starts a read.
+    ServeWaitingReads,
     /// A suspect replica stays out of leadership and in-sync replicas until it caught up.
     SuspectRule,
     /// A log closed without room for a checkpoint records its synced end. The storage crate has the switch.
@@ -335,6 +337,7 @@ impl Mutant {
         Mutant::ConflictWhenCommitted,
         Mutant::SequenceBeforeCondition,
         Mutant::LookupAtLogEnd,
+        Mutant::ServeWaitingReads,
         Mutant::SuspectRule,
         Mutant::SyncedEndNoted,
         Mutant::RememberedEpoch,

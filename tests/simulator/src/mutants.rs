@@ -3,8 +3,8 @@
 use quire_engine::mutant::Mutant;
 
 use super::world::{
-    FIRST_ARCHIVE_SEED, FIRST_COPIES_SEED, FIRST_EXTENDED_SEED, FIRST_MIRROR_SEED, Options, STANDBY_SEED_BIT,
-    try_options,
+    COLD_READS_SEED_BIT, FIRST_ARCHIVE_SEED, FIRST_COPIES_SEED, FIRST_EXTENDED_SEED, FIRST_MIRROR_SEED,
+    Options, STANDBY_SEED_BIT, try_options,
 };
 
 /// A deliberately disabled safety rule (a mutant) that the simulation detected.
@@ -22,6 +22,7 @@ pub struct KilledMutant {
 pub fn find_killing_seed(mutant: Mutant, seeds_max: u64) -> Option<KilledMutant> {
     let first = match mutant {
         Mutant::EnlistedSinceLoad => FIRST_EXTENDED_SEED,
+        Mutant::ServeWaitingReads => COLD_READS_SEED_BIT,
         // One seed in several hundred detects this rule, so the search begins at a known one.
         Mutant::PointAfterRemovals => (FIRST_MIRROR_SEED | STANDBY_SEED_BIT) + 0x224,
         _ if Mutant::REPAIR_MUTANTS.contains(&mutant) => FIRST_COPIES_SEED,

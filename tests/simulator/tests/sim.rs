@@ -7,15 +7,15 @@ use quire_engine::mutant::Mutant;
 use quire_simulator::mutants;
 use quire_simulator::world::membership::{self, Change};
 use quire_simulator::world::{
-    Coverage, FIRST_ARCHIVE_SEED, FIRST_COPIES_SEED, FIRST_DELETION_SEED, FIRST_EXTENDED_SEED,
-    FIRST_MIRROR_SEED, JOURNAL_SEED_BIT, LAST_RECORDS_SEED_BIT, Options, STANDBY_SEED_BIT, World,
-    try_options, try_seed,
+    COLD_READS_SEED_BIT, Coverage, FIRST_ARCHIVE_SEED, FIRST_COPIES_SEED, FIRST_DELETION_SEED,
+    FIRST_EXTENDED_SEED, FIRST_MIRROR_SEED, JOURNAL_SEED_BIT, LAST_RECORDS_SEED_BIT, Options,
+    STANDBY_SEED_BIT, World, try_options, try_seed,
 };
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-const SWEEP_FIRST_SEED: u64 = FIRST_EXTENDED_SEED + JOURNAL_SEED_BIT + 100_000;
+const SWEEP_FIRST_SEED: u64 = FIRST_EXTENDED_SEED + JOURNAL_SEED_BIT + COLD_READS_SEED_BIT + 100_000;
 const SWEEP_SECONDS: u64 = 5;
 
 /// Returns `all` with `QUIRE_CHAOS=full`, and `few` otherwise.

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quire_engine::mutant::{self, Mutant};
 use quire_engine::replication::Progress;
 use quire_protocol::frame::Chain;
 use quire_protocol::replicate::{self, Follow, FollowerMessage, LeaderMessage};
@@ -223,6 +224,9 @@ pub struct Feed {
     /// The stream's numbers for the partitions that are served next, round-robin.
     queue: VecDeque<u32>,
     cold_reads: usize,
+    cold_reads_max: usize,
+    /// Whether even the newest frames count as evicted from the page cache.
+    is_evicted: bool,
     /// Slots that wait for their turn to read from the disk.
     cold_queue: VecDeque<u32>,
     /// The stream's number for the partition whose log hash was last sent to the follower.
@@ -241,9 +245,18 @@ impl Feed {
             answers: VecDeque::new(),
             queue: VecDeque::new(),
             cold_reads: 0,
+            cold_reads_max: COLD_READS_MAX,
+            is_evicted: false,
             cold_queue: VecDeque::new(),
             last_chain_slot: 0,
         }
+    }
+
+    /// Lets a simulator, whose disk has no page cache, decide whether frames are in memory. One read runs at a time from now on, so that
+    /// a few partitions wait for each other.
+    pub fn simulate_page_cache(&mut self, is_evicted: bool) {
+        self.cold_reads_max = 1;
+        self.is_evicted = is_evicted;
     }
 
     /// Takes the pending messages for this stream; `find` looks up open partitions.
@@ -284,7 +297,11 @@ impl Feed {
             // A slot that was woken for a free read may have needed none, so the remaining slots cannot rely on a later read.
             let slot = match self.queue.pop_front() {
                 Some(slot) => slot,
-                None if self.cold_reads < COLD_READS_MAX => self.cold_queue.pop_front()?,
+                None if self.cold_reads < self.cold_reads_max
+                    && !mutant::is_on(Mutant::ServeWaitingReads) =>
+                {
+                    self.cold_queue.pop_front()?
+                }
                 None => return None,
             };
             if let Some(next) = self.next_for_slot(slot) {
@@ -410,6 +427,9 @@ impl Feed {
         if cursor.next >= end || bytes_max == 0 {
             return self.send_watermarks(slot);
         }
+        if self.is_evicted {
+            return self.read_cold(slot, bytes_max, end);
+        }
         if let Some(RecentFrames { offsets, bytes }) = self.recent.get_mut(&slot).and_then(Option::take)
             && offsets.start == cursor.next
             && bytes.len() <= bytes_max
@@ -425,7 +445,7 @@ impl Feed {
 
     /// Requests a read on a blocking thread. The slot is served again when it completes.
     fn read_cold(&mut self, slot: u32, bytes_max: usize, below: Offset) -> Option<Next> {
-        if self.cold_reads >= COLD_READS_MAX {
+        if self.cold_reads >= self.cold_reads_max {
             self.cold_queue.push_back(slot);
             return None;
         }

@@ -3,6 +3,7 @@
 use quire_engine::controller::{Request, Response};
 use quire_engine::coordination::RequestId;
 use quire_protocol::{BrokerId, LeaderEpoch, Offset, TopicId, TopicPartition};
+use quire_shard::feed::ColdRead;
 use quire_shard::{RefillRequest, ScrubStep, Task};
 
 use super::super::coordinator::GroupResult;
@@ -20,6 +21,8 @@ pub enum Effect {
     Send(StreamId, StreamEnd, Message),
     /// Run a disk task.
     Run(TopicPartition, Task),
+    /// Read frames for a follower from the disk.
+    Read(StreamId, ColdRead),
     /// Check a part of a log for damage.
     Scrub(ScrubStep),
     /// Ask another replica for the frames of a hole.

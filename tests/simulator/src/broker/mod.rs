@@ -43,6 +43,7 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use super::network::{StreamEnd, StreamId};
 use super::quorum::{self, Index};
+use super::rng::Rng;
 
 use coordinating::Coordinators;
 pub use effect::{CallPurpose, CallResult, Effect};
@@ -77,6 +78,8 @@ pub struct Broker {
     pub repairs_holes: bool,
     /// Whether small batches may wait for a commit.
     pub lingers: bool,
+    /// Decides which frames are in the page cache. `None`: reads for followers take no time.
+    pub evictions: Option<Rng>,
     /// How many logs may stay open while they are idle.
     pub open_logs_max: usize,
     /// The journal of the next or the current process, if brokers have one.
@@ -200,6 +203,7 @@ pub struct RunningBroker {
     pub in_flight: BTreeSet<CallPurpose>,
     ups: BTreeMap<BrokerId, StreamToLeader>,
     downs: BTreeMap<StreamId, StreamToFollower>,
+    evictions: Option<Rng>,
     producing: BTreeMap<StreamId, ProduceStream>,
     pub events: Vec<Event>,
     /// Replicas to report, with the leader epoch in which each last found a fault.
@@ -261,6 +265,7 @@ impl Broker {
             scrub_interval: SCRUB_SETTINGS.interval,
             repairs_holes: true,
             lingers: false,
+            evictions: None,
             open_logs_max: 0,
             journal: None,
             incarnation: 0,
@@ -356,6 +361,7 @@ impl Broker {
             in_flight: BTreeSet::new(),
             ups: BTreeMap::new(),
             downs: BTreeMap::new(),
+            evictions: self.evictions.take(),
             producing: BTreeMap::new(),
             events: Vec::new(),
             suspects: BTreeMap::new(),

@@ -10,7 +10,7 @@ use quire_protocol::frame::FrameSeed;
 use quire_protocol::replicate::{FollowerMessage, LeaderMessage};
 use quire_protocol::stream::{Acks, ProduceHeader};
 use quire_protocol::{BrokerId, ErrorCode, limits};
-use quire_shard::feed::{Feed, Next, Requests};
+use quire_shard::feed::{ColdRead, Feed, Next, Requests};
 use quire_shard::{Downlink, Event, FetchedFrames, PartitionHandle, ProduceRequest};
 use quire_storage::ReadError;
 use tokio::sync::mpsc;
@@ -43,38 +43,63 @@ impl RunningBroker {
                 }
             }
         }
-        let mut damaged = Vec::new();
-        let held = &self.held;
-        for (stream, down) in &mut self.downs {
-            down.feed.take(|id| {
-                let held = held.get(&id).filter(|held| held.shared.is_open())?;
-                Some(held.handle.clone())
-            });
-            while let Some(next) = down.feed.next() {
-                let mut next = Some(next);
-                while let Some(now) = next.take() {
-                    match now {
-                        Next::Send { message, frames } => {
-                            let frames = concat_bytes(frames);
-                            let message = Message::ToFollower(message, frames);
-                            effects.push(Effect::Send(*stream, StreamEnd::Opener, message));
-                        }
-                        Next::Read(read) => next = down.feed.on_read(read.slot, read.run()),
-                        Next::Failed { slot, handle, error } => {
-                            if let ReadError::Corrupt { .. } = &error {
-                                damaged.push((handle.id(), error));
-                            }
-                            down.feed.refuse(slot, ErrorCode::CorruptLog);
-                        }
-                    }
+        let events = self.events.len();
+        for stream in Vec::from_iter(self.downs.keys().copied()) {
+            self.feed_follower(stream, effects);
+        }
+        effects.extend((self.events.len() > events).then_some(Effect::Round));
+        self.send_acks(effects);
+    }
+
+    /// Runs a read that a stream to a follower has waited for.
+    pub fn on_read_due(&mut self, stream: StreamId, read: ColdRead, effects: &mut Vec<Effect>) {
+        let events = self.events.len();
+        self.finish_read(stream, read, effects);
+        self.feed_follower(stream, effects);
+        effects.extend((self.events.len() > events).then_some(Effect::Round));
+    }
+
+    fn feed_follower(&mut self, stream: StreamId, effects: &mut Vec<Effect>) {
+        let Some(down) = self.downs.get_mut(&stream) else { return };
+        down.feed.take(|id| {
+            let held = self.held.get(&id).filter(|held| held.shared.is_open())?;
+            Some(held.handle.clone())
+        });
+        if let Some(evictions) = &mut self.evictions {
+            down.feed.simulate_page_cache(evictions.chance(500));
+        }
+        while let Some(next) = self.downs.get_mut(&stream).and_then(|down| down.feed.next()) {
+            self.execute_for_follower(stream, next, effects);
+        }
+    }
+
+    fn finish_read(&mut self, stream: StreamId, read: ColdRead, effects: &mut Vec<Effect>) {
+        if let Some(next) =
+            self.downs.get_mut(&stream).and_then(|down| down.feed.on_read(read.slot, read.run()))
+        {
+            self.execute_for_follower(stream, next, effects);
+        }
+    }
+
+    fn execute_for_follower(&mut self, stream: StreamId, next: Next, effects: &mut Vec<Effect>) {
+        match next {
+            Next::Send { message, frames } => {
+                let message = Message::ToFollower(message, concat_bytes(frames));
+                effects.push(Effect::Send(stream, StreamEnd::Opener, message));
+            }
+            Next::Read(read) if self.evictions.is_some() => effects.push(Effect::Read(stream, read)),
+            Next::Read(read) => self.finish_read(stream, read, effects),
+            Next::Failed { slot, handle, error } => {
+                if let ReadError::Corrupt { .. } = &error {
+                    self.events.push(Event::ReadFailed { partition: handle.id(), error });
                 }
+                self.downs
+                    .get_mut(&stream)
+                    .expect("it has just read")
+                    .feed
+                    .refuse(slot, ErrorCode::CorruptLog);
             }
         }
-        for (partition, error) in damaged {
-            self.events.push(Event::ReadFailed { partition, error });
-            effects.push(Effect::Round);
-        }
-        self.send_acks(effects);
     }
 
     fn send_acks(&mut self, effects: &mut Vec<Effect>) {

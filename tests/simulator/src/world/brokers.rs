@@ -16,7 +16,9 @@ use super::super::network::{StreamEnd, StreamId};
 use super::clients::is_client;
 use super::controllers::Requester;
 use super::repairs::FrameRequest;
-use super::{ControllerCall, Heartbeat, STREAM_IDLE_TIMEOUT, SimEvent, World, broker_node};
+use super::{
+    COLD_READS_SEED_BIT, ControllerCall, Heartbeat, STREAM_IDLE_TIMEOUT, SimEvent, World, broker_node,
+};
 
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(100);
 const RECONNECT_DELAY: Duration = Duration::from_millis(20);
@@ -74,6 +76,10 @@ impl World {
                     running.record_disk_wait(now, now + delay);
                 }
                 self.schedule.after(delay, SimEvent::Ran { process, partition, task: Box::new(task) });
+            }
+            Effect::Read(stream, read) => {
+                let delay = self.rng.latency(Duration::from_micros(100), Duration::from_millis(60));
+                self.schedule.after(delay, SimEvent::ReadForFollower { process, stream, read });
             }
             Effect::Scrub(step) => {
                 let delay = self.rng.latency(Duration::from_micros(100), Duration::from_millis(5));
@@ -633,6 +639,9 @@ impl World {
         broker.repairs_holes = self.options.repairs_holes;
         // Regression seeds lack these bits, and so keep their runs.
         broker.lingers = self.options.seed > u32::MAX.into() && self.options.seed & 0x1_0000 != 0;
+        if self.options.seed & COLD_READS_SEED_BIT != 0 {
+            broker.evictions = Some(self.rng.split());
+        }
         if self.options.seed > u32::MAX.into() {
             broker.open_logs_max = [0, 2, usize::MAX, usize::MAX][(self.options.seed >> 17) as usize % 4];
         }

@@ -25,6 +25,7 @@ mod members;
 pub mod membership;
 mod mirrors;
 mod operators;
+mod options;
 mod readers;
 mod repairs;
 mod script;
@@ -43,6 +44,7 @@ use quire_engine::controller::Request;
 use quire_engine::controller::brokers::clocks::ClockStatus;
 use quire_engine::controller::proposals::{Entry, Proposals};
 use quire_protocol::{BrokerId, CollectBTree, LeaderEpoch, Timestamp, TopicPartition};
+use quire_shard::feed::ColdRead;
 use quire_shard::{RepairFrames, ScrubStep, Task};
 
 use super::broker::{Broker, CallPurpose, DiskSnapshot, Message, RunningBroker};
@@ -65,19 +67,22 @@ pub use copies::LAST_RECORDS_SEED_BIT;
 pub use coverage::Coverage;
 pub use deletions::FIRST_DELETION_SEED;
 use disks::{DiskFault, DiskFaults};
-use extra_faults::ExtraFault;
 use first_copies::FirstCopies;
 pub use mirrors::{FIRST_MIRROR_SEED, STANDBY_SEED_BIT};
 use operators::Operator;
+pub use options::Options;
+use options::topic_settings;
 use readers::ReadPositions;
 pub use transactions::FIRST_EXTENDED_SEED;
-use transactions::{TransactionEvent, TransactionOptions, Transactions};
+use transactions::{TransactionEvent, Transactions};
 use writers::{WriterEvent, Writers};
 
 /// Only seeds from this one on have the scenarios of copies and repairs, so that the regression seeds below it keep their runs.
 pub const FIRST_COPIES_SEED: u64 = 2 << 32;
 /// In seeds with this bit, brokers have a journal, and disks can be slow. Regression seeds lack it, and so keep their runs.
 pub const JOURNAL_SEED_BIT: u64 = 1 << 29;
+/// In seeds with this bit, frames for followers are often not in the page cache, and reading them takes time.
+pub const COLD_READS_SEED_BIT: u64 = 1 << 27;
 
 const FAULT_PHASE_DURATION: Duration = Duration::from_secs(6);
 /// How long producers continue after the last fault.
@@ -93,170 +98,6 @@ const STREAM_IDLE_TIMEOUT: Duration = Duration::from_millis(400);
 const STEPS_MAX: u64 = 2_000_000;
 const CONTROLLER_COUNT: u32 = 3;
 const SESSION_TIMEOUT: Duration = Duration::from_millis(500);
-
-/// The parameters of a run, derived from its seed.
-#[derive(Debug, Clone)]
-pub struct Options {
-    seed: u64,
-    brokers: u32,
-    clients: u32,
-    /// How many writers race with conditional appends.
-    writers: u32,
-    /// The transactional producers and their topics, if the run has any.
-    transactions: Option<TransactionOptions>,
-    /// Whether a compacted topic is moved, while its replicas compact at different times.
-    has_first_copies: bool,
-    /// Whether a topic is mirrored from another cluster.
-    has_mirror: bool,
-    /// Whether topics are soft-deleted, undeleted and purged.
-    has_deletions: bool,
-    archive: Option<archive::ArchiveOptions>,
-    /// The settings of the initial topics.
-    topics: Vec<BTreeMap<String, String>>,
-    /// Mean time between faults.
-    fault_every: Duration,
-    /// The broker whose logs get bit flips.
-    damaged: Option<BrokerId>,
-    /// Whether replicas fill their holes from each other.
-    repairs_holes: bool,
-    /// How many members each group has.
-    groups: Vec<u32>,
-    /// Whether the processes of those members are classic or native by turns.
-    mixes_protocols: bool,
-    /// Faults in addition to those of every run.
-    extra_faults: Vec<ExtraFault>,
-    /// A broker is fenced after so long without a heartbeat.
-    session: Duration,
-    /// Whether wall clocks drift.
-    drifts: bool,
-}
-
-impl Options {
-    /// Derives the options from a seed.
-    pub fn from_seed(seed: u64) -> Options {
-        let mut rng = Rng::new(seed ^ 0x51ed_270b);
-        let brokers = if rng.chance(300) { 4 } else { 3 };
-        let fault_every = Duration::from_millis(match rng.chance(300) {
-            true => rng.between(10, 60),
-            false => rng.between(60, 500),
-        });
-        let mut topics: Vec<_> = (0..rng.between(1, 2)).map(|_| topic_settings(&mut rng)).collect();
-        let has_deletions = seed >= FIRST_DELETION_SEED;
-        let is_quiet = seed >= FIRST_MIRROR_SEED && !has_deletions;
-        let has_archive = seed >= FIRST_ARCHIVE_SEED && !has_deletions;
-        let writers = if is_quiet { 0 } else { writers::draw_writers(seed, &mut topics) };
-        let damaged = rng.chance(250).then(|| BrokerId(rng.between(1, brokers.into()) as u32));
-        let clients = rng.between(1, 3) as u32;
-        let mut groups =
-            if is_quiet { Vec::new() } else { members::draw_groups(&mut Rng::new(seed ^ 0x9709_b5a3)) };
-        if has_deletions && groups.is_empty() {
-            groups.push(2);
-        }
-        let extra_faults = extra_faults::draw_extra_faults(seed, brokers, damaged);
-        let options = Options {
-            seed,
-            brokers,
-            clients: if is_quiet { 1 } else { clients },
-            writers,
-            transactions: TransactionOptions::draw(seed).filter(|_| !is_quiet),
-            has_first_copies: !is_quiet && first_copies::draw_first_copies(seed),
-            has_mirror: is_quiet && !has_archive,
-            has_deletions,
-            archive: None,
-            topics,
-            fault_every,
-            damaged,
-            repairs_holes: true,
-            mixes_protocols: members::draw_mixed_protocols(seed, &groups),
-            groups,
-            extra_faults,
-            session: SESSION_TIMEOUT,
-            drifts: true,
-        };
-        if has_archive { options.with_archive() } else { options }
-    }
-
-    /// The size of the brokers' journals, if they have any. The smallest is often full, and the largest seldom wraps.
-    pub fn journal_bytes(&self) -> Option<u64> {
-        (self.seed & JOURNAL_SEED_BIT != 0).then_some([128, 256, 2048][(self.seed % 3) as usize] * 1024)
-    }
-
-    /// Whether writers race with conditional appends.
-    pub fn has_writers(&self) -> bool {
-        self.writers > 0
-    }
-
-    /// Whether producers write in transactions.
-    pub fn has_transactions(&self) -> bool {
-        self.transactions.is_some()
-    }
-
-    /// Whether an operator trims partitions.
-    pub fn has_trims(&self) -> bool {
-        self.transactions.as_ref().is_some_and(|options| options.has_trims)
-    }
-
-    /// Whether new replicas of a compacted topic copy from several leaders.
-    pub fn has_first_copies(&self) -> bool {
-        self.has_first_copies
-    }
-
-    /// Returns the same options without transactions.
-    #[must_use]
-    pub fn without_transactions(self) -> Options {
-        Options { transactions: None, ..self }
-    }
-
-    /// Returns the same options, but for some seeds with replicas that refetch a damaged log instead of repairing it.
-    #[must_use]
-    pub fn with_refetches(self, seed: u64) -> Options {
-        Options { repairs_holes: repairs::draw_repairs(seed), ..self }
-    }
-
-    /// Whether replicas fill their holes from each other.
-    pub fn repairs_holes(&self) -> bool {
-        self.repairs_holes
-    }
-
-    /// Whether classic and native members share groups.
-    pub fn mixes_protocols(&self) -> bool {
-        self.mixes_protocols
-    }
-
-    /// Whether retention can empty the log of a permanent topic.
-    pub fn has_short_retention(&self) -> bool {
-        self.topics.iter().any(|topic| topic.contains_key("segment.ms"))
-    }
-
-    /// Whether a disk may be rolled back so that only other replicas can detect it.
-    pub fn allows_hidden_rollback(&self) -> bool {
-        let is_safe = |topic: &BTreeMap<String, String>| {
-            topic["min.insync.replicas"] != "1" && !topic.contains_key("sync")
-        };
-        self.extra_faults.iter().any(|fault| matches!(fault, ExtraFault::PutBack(_)))
-            && self.damaged.is_none()
-            && self.topics.iter().all(is_safe)
-    }
-}
-
-/// Draws topic settings. Small segments exercise rolling and retention.
-fn topic_settings(rng: &mut Rng) -> BTreeMap<String, String> {
-    let mut settings = BTreeMap::new();
-    let mut set = |name: &str, value: String| drop(settings.insert(name.to_owned(), value));
-    set("min.insync.replicas", if rng.chance(250) { "1" } else { "2" }.to_owned());
-    if rng.chance(200) {
-        set("sync", "interval".to_owned());
-    }
-    if rng.chance(400) {
-        set("segment.bytes", (64 * 1024).to_string());
-        set("segment.ms", "1000".to_owned());
-        set("retention.ms", rng.between(1500, 4000).to_string());
-    }
-    if rng.chance(200) {
-        set("catch.up.bytes.per.second", (64 * 1024).to_string());
-    }
-    settings
-}
 
 /// A run that failed.
 #[derive(Debug)]
@@ -323,6 +164,11 @@ enum SimEvent {
         task: Box<Task>,
     },
     /// A scrub step completes.
+    ReadForFollower {
+        process: Process,
+        stream: StreamId,
+        read: ColdRead,
+    },
     Scrubbed {
         process: Process,
         step: ScrubStep,
@@ -766,6 +612,7 @@ impl World {
     fn dispatch(&mut self, event: SimEvent) -> Result<(), Violation> {
         let process = match &event {
             SimEvent::Ran { process, .. }
+            | SimEvent::ReadForFollower { process, .. }
             | SimEvent::Scrubbed { process, .. }
             | SimEvent::FrameResponse(repairs::FrameRequest { process, .. }, _)
             | SimEvent::Round(process)
@@ -794,6 +641,10 @@ impl World {
             SimEvent::TryAgain { from, is_last } => return self.retry_controller_call(from, is_last),
             SimEvent::Ran { process, partition, task } => {
                 return self.on_task_done(process.0, partition, *task);
+            }
+            SimEvent::ReadForFollower { process, stream, read } => {
+                return self
+                    .with_broker(process.0, |running, effects| running.on_read_due(stream, read, effects));
             }
             SimEvent::Scrubbed { process, step } => return self.on_scrub_step(process.0, step),
             SimEvent::Round(process) => return self.run_broker_round(process.0),
