@@ -56,11 +56,16 @@ pub(crate) fn native_sockets_max() -> usize {
     limit.map_or(usize::MAX, |limit| limit / 16)
 }
 
-/// Returns how many logs may have a file open before idle ones close theirs. The rest of the logs' share is for readers, new logs,
+/// Returns how many logs may have a file open before idle ones close theirs. The rest of the logs' share is for readers, busy logs,
 /// and other brokers in the same process.
 pub(crate) fn open_logs_max() -> usize {
     let limit = getrlimit(Resource::Nofile).current.and_then(|limit| usize::try_from(limit).ok());
     limit.map_or(usize::MAX, |limit| limit / 8)
+}
+
+/// Returns how many descriptors the logs may keep open for their readers.
+pub(crate) fn open_segments_max() -> usize {
+    open_logs_max().div_ceil(2).max(1)
 }
 
 fn listener_share(limit: usize, listeners: usize) -> usize {

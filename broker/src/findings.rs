@@ -42,8 +42,10 @@ pub(crate) enum Reporter {
     Reserve,
     Resources,
     RoundTrips,
+    StalledReplicas,
     Traces,
     Transactions,
+    UnreadableLogs,
 }
 
 /// The current findings of one broker. Cheap to clone.

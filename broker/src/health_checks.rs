@@ -56,6 +56,8 @@ checks! {
     PartitionsBelowMinimum "partitions-below-minimum" Error,
     ReplicasSuspect "replicas-suspect" Error,
     RecordsDamaged "records-damaged" Error,
+    LogUnreadable "log-unreadable" Error,
+    ReplicasStalled "replicas-stalled" Error,
     JournalLost "journal-lost" Error,
     SegmentsRunningOut "segments-running-out" Error,
     RebuildBlocked "rebuild-blocked" Error,
@@ -105,7 +107,14 @@ impl Check {
 
     /// Whether the texts that a periodic check writes name partitions, which not every reader of the status may describe.
     pub(crate) fn names_partitions(self) -> bool {
-        matches!(self, Check::RecordsDamaged | Check::SegmentsRunningOut | Check::RebuildStalled)
+        matches!(
+            self,
+            Check::RecordsDamaged
+                | Check::LogUnreadable
+                | Check::ReplicasStalled
+                | Check::SegmentsRunningOut
+                | Check::RebuildStalled
+        )
     }
 }
 

@@ -251,7 +251,7 @@ pub const CLIENT_IDLE_TIME_MAX: Duration = Duration::from_secs(10);
 /// How long a closing client waits for its connections to drain.
 pub const CLIENT_CLOSE_TIME_MAX: Duration = Duration::from_millis(100);
 
-/// Default broker-wide memory for frames received from leaders and not yet appended, beyond each partition's smallest credit (bytes).
+/// Default broker-wide memory for frames received from leaders and not yet appended (bytes).
 pub const REPLICA_MEMORY_BYTES: usize = 128 * 1024 * 1024;
 /// Smallest credit that a follower grants for one partition (bytes).
 pub const FETCH_CREDIT_BYTES_MIN: usize = 64 * 1024;

@@ -36,7 +36,7 @@ use quire_engine::replication::Progress;
 use quire_host::clock::Now;
 use quire_protocol::{BrokerId, TopicId, TopicPartition};
 use quire_storage::disk::Disk;
-use quire_storage::{JobDone, ResourceShortage, SpaceFloor};
+use quire_storage::{JobDone, OpenSegments, ResourceShortage, SpaceFloor};
 
 pub use crate::assigner::assignment::Assignment;
 pub use crate::assigner::{may_remove_replica, remove_topic};
@@ -123,6 +123,7 @@ pub struct Shard {
     idle: IdleLogs,
     backlog: RecoveryBacklog,
     floor: Option<SpaceFloor>,
+    open_segments: Option<OpenSegments>,
     producer_memory: ProducerMemory,
     closing: Option<ShardShutdown>,
     metrics: Arc<ShardMetrics>,
@@ -158,6 +159,7 @@ impl Shard {
             idle: IdleLogs::new(limits.idle_checkpoint_pause, limits.open_logs_max),
             backlog: RecoveryBacklog::new(RecoveryBudget::new(1)),
             floor: None,
+            open_segments: None,
             producer_memory: ProducerMemory::new(ProducerBudget::new(usize::MAX, 1)),
             closing: None,
             metrics,

@@ -32,7 +32,7 @@ pub struct Budgets {
     pub(crate) cold_read_bytes: usize,
     /// The default of `archive.cache_bytes`.
     pub(super) archive_cache_bytes: usize,
-    /// Memory for frames fetched from leaders and not yet appended, beyond the smallest credit of each partition.
+    /// Memory for frames fetched from leaders and not yet appended.
     pub(crate) replica_bytes: usize,
     /// Memory for the state of idempotent producers in all replicas.
     pub(crate) producer_bytes: usize,

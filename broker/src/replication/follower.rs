@@ -1,7 +1,7 @@
 //! The follower's end of a replicate stream: one for each shard and leader, reopened when it is lost.
 //!
 //! It sends the shard's mailbox to the leader, and passes the leader's messages to the shard, with every
-//! frame fully validated. It never waits for the shard, because credit bounds what the leader may send.
+//! frame fully validated. It waits only for memory, which the shard returns as it appends.
 
 use std::sync::{Arc, Mutex};
 
@@ -19,6 +19,7 @@ use quire_shard::{Event, FetchedFrames, Router, Uplink};
 use rustc_hash::FxHashMap;
 use tokio::io::{AsyncReadExt, BufReader};
 
+use super::memory::FrameMemory;
 use crate::peers::Peers;
 
 const BACKOFF: ExponentialBackoff =
@@ -44,6 +45,7 @@ pub(super) async fn maintain_stream(
     router: Router,
     peers: Peers,
     metadata: Arc<dyn Metadata>,
+    memory: FrameMemory,
 ) {
     let leader = uplink.leader();
     let mut pause = BACKOFF.first;
@@ -62,7 +64,7 @@ pub(super) async fn maintain_stream(
         };
         router.send(shard, Event::LinkUp { leader });
         let began = tokio::time::Instant::now();
-        let end = run_stream(&uplink, shard, &router, send, recv).await;
+        let end = run_stream(&uplink, shard, &router, &memory, send, recv).await;
         router.send(shard, Event::LinkDown { leader });
         match end {
             StreamEnd::Unwanted => {}
@@ -87,6 +89,7 @@ async fn run_stream(
     uplink: &Uplink,
     shard: usize,
     router: &Router,
+    memory: &FrameMemory,
     mut send: SendStream,
     recv: RecvStream,
 ) -> StreamEnd {
@@ -95,7 +98,7 @@ async fn run_stream(
     let mut recv = BufReader::new(recv);
     let end = tokio::select! {
         end = send_all(uplink, &slots, &mut send) => end,
-        end = receive_all(uplink, &slots, shard, router, &mut recv) => end,
+        end = receive_all(uplink, &slots, shard, router, memory, &mut recv) => end,
     };
     // Dropping the stream would look like an orderly end.
     let _ = send.reset(0u32.into());
@@ -160,10 +163,11 @@ async fn receive_all(
     slots: &RequestedSlots,
     shard: usize,
     router: &Router,
+    memory: &FrameMemory,
     recv: &mut BufReader<RecvStream>,
 ) -> StreamEnd {
     loop {
-        let received = receive(slots, recv).await;
+        let received = receive(slots, memory, recv).await;
         let (message, frames) = match received {
             Ok(received) => received,
             Err(end) => return end,
@@ -174,6 +178,7 @@ async fn receive_all(
 
 async fn receive(
     slots: &RequestedSlots,
+    memory: &FrameMemory,
     recv: &mut BufReader<RecvStream>,
 ) -> Result<(LeaderMessage, FetchedFrames), StreamEnd> {
     let mut tag = [0; 1];
@@ -184,7 +189,8 @@ async fn receive(
     let message = LeaderMessage::decode(tag[0], body)?;
     let frames = match message {
         LeaderMessage::Frames { slot, length, .. } => {
-            let bytes = read_frames(recv, length as usize).await?;
+            let permit = memory.reserve(length).await;
+            let bytes = permit.attach_to(read_frames(recv, length as usize).await?);
             match slots.find(slot) {
                 Some((partition, seed)) => FetchedFrames::split(seed, bytes)
                     .map_err(|error| StreamEnd::Damaged { partition, error })?,

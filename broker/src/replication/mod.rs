@@ -7,6 +7,7 @@ mod follower;
 pub(crate) mod handover;
 mod leader;
 pub(crate) mod log_starts;
+mod memory;
 mod proposals;
 mod repair;
 #[cfg(test)]
@@ -24,6 +25,7 @@ use tokio::sync::mpsc;
 use tokio::task::{JoinHandle, JoinSet};
 
 use crate::peers::{Peers, request_kind};
+use crate::replication::memory::FrameMemory;
 use crate::replication::proposals::{propose_isr_change, report_suspect_leader};
 
 /// Starts serving followers, and carries out the shards' requests. The task ends with the shards.
@@ -32,12 +34,14 @@ pub(crate) fn start(
     metadata: Arc<dyn Metadata>,
     partitions: Partitions,
     outgoing: mpsc::UnboundedReceiver<(usize, Outgoing)>,
+    memory_bytes: usize,
 ) -> JoinHandle<()> {
     let task = ReplicationTask {
         broker: peers.own_id(),
         metadata,
         partitions: partitions.clone(),
         peers: peers.clone(),
+        memory: FrameMemory::new(memory_bytes),
     };
     peers.register(request_kind!(Repair), partitions.clone(), repair::respond);
     peers.register_replicate_streams(move |from, send, recv| {
@@ -51,6 +55,7 @@ struct ReplicationTask {
     metadata: Arc<dyn Metadata>,
     partitions: Partitions,
     peers: Peers,
+    memory: FrameMemory,
 }
 
 /// Suspect reports in flight, one task per replica. The limit is needed because a leader that is unaware of
@@ -102,8 +107,14 @@ impl ReplicationTask {
             match wanted {
                 Outgoing::Connect(uplink) => {
                     let key = (shard, uplink.leader());
-                    let stream =
-                        follower::maintain_stream(uplink, shard, router, self.peers.clone(), metadata);
+                    let stream = follower::maintain_stream(
+                        uplink,
+                        shard,
+                        router,
+                        self.peers.clone(),
+                        metadata,
+                        self.memory.clone(),
+                    );
                     streams.insert(key, under_way.spawn(stream.boxed()));
                 }
                 Outgoing::Disconnect(leader) => {

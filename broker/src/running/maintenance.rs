@@ -4,34 +4,43 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quire_base::tasks::blocking;
+use quire_host::clock::Clock;
 
 use super::outages::Outages;
+use super::stalled_replicas::StalledReplicas;
 use crate::handlers::context::Context;
 use crate::handlers::resources;
 use crate::process;
 
 const INTERVAL: Duration = Duration::from_secs(5);
 
+/// The checks that compare the present with their earlier runs.
+#[derive(Default)]
+struct Watchers {
+    outages: Outages,
+    stalls: StalledReplicas,
+}
+
 /// Prunes metrics and meters, and refreshes health warnings until the broker stops.
 pub(super) async fn run(context: Arc<Context>) {
     let mut stopping = context.stopping.clone();
-    let mut outages = Outages::default();
+    let mut watchers = Watchers::default();
     loop {
         tokio::select! {
             () = tokio::time::sleep(INTERVAL) => {}
             () = stopping.wait_for_stop() => return,
         }
         let context = Arc::clone(&context);
-        outages = blocking(move || {
-            maintain(&context, &mut outages);
-            outages
+        watchers = blocking(move || {
+            maintain(&context, &mut watchers);
+            watchers
         })
         .await;
     }
 }
 
 /// Blocking: it visits every partition.
-fn maintain(context: &Context, outages: &mut Outages) {
+fn maintain(context: &Context, watchers: &mut Watchers) {
     let metrics = &context.metrics;
     let image = context.metadata.image();
     metrics.run_upkeep();
@@ -42,7 +51,8 @@ fn maintain(context: &Context, outages: &mut Outages) {
     }
     // A removed broker's metadata is no longer updated.
     if !context.cluster.is_removed() {
-        outages.check(&image, &context.cluster.findings);
+        watchers.outages.check(&image, &context.cluster.findings);
+        watchers.stalls.check(context, &image, context.clock.now().time);
     }
     resources::update_findings(context, process::disk_space(&context.settings.broker.data_dir));
 }

@@ -20,7 +20,9 @@ mod opening;
 mod outages;
 #[cfg(test)]
 pub(crate) mod shard_tests;
+mod stalled_replicas;
 mod thread_delay;
+mod unreadable_logs;
 
 use std::fmt;
 use std::net::SocketAddr;

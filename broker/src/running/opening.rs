@@ -19,7 +19,7 @@ use super::error::StartError;
 use super::features::{self, EarlyFeatures};
 use super::journal::OpenJournal;
 use super::last_run::{LastRun, RunMark};
-use super::{dropped_records, events};
+use super::{dropped_records, events, unreadable_logs};
 use crate::cluster::{Cluster, ClusterOptions, refuse_old_cluster};
 use crate::config::{Config, HostPort};
 use crate::directory_mark::DirectoryMark;
@@ -122,7 +122,8 @@ impl LogOpener<'_> {
         let broker = self.directory.identity.broker;
         let partitions = shards.partitions();
         late_partitions.get_or_init(|| partitions.clone());
-        replication::start(cluster.peers.clone(), metadata, partitions.clone(), wanted);
+        let memory_bytes = self.settings.memory.replica_bytes;
+        replication::start(cluster.peers.clone(), metadata, partitions.clone(), wanted, memory_bytes);
         // The registration reports replicas that may lack records, so their logs are opened first. A
         // cluster's only broker has none to compare with, and serves each partition once its log is open.
         if !cluster.is_only_broker(broker) {
@@ -152,6 +153,7 @@ impl LogOpener<'_> {
         .await;
         run.report(&cluster.view);
         cluster.spawn(events::store_events(cluster.view.clone()));
+        cluster.spawn(unreadable_logs::report(cluster.view.clone(), partitions.clone()));
         if run.last_run != LastRun::Stopped {
             cluster.spawn(dropped_records::report(cluster.view.clone(), partitions));
         }
@@ -193,6 +195,7 @@ impl LogOpener<'_> {
             replica_lag: self.settings.cluster.replica_lag,
             fetch_bytes: self.settings.memory.replica_bytes,
             open_logs_max: crate::descriptors::open_logs_max(),
+            open_segments_max: crate::descriptors::open_segments_max(),
             producer_bytes: self.settings.memory.producer_bytes,
             scrub: ScrubOptions {
                 bytes_per_second: self.settings.broker.scrub.bytes_per_second,

@@ -113,6 +113,7 @@ impl Broker {
             deletion_grace: Duration::ZERO,
             replica_lag: limits::REPLICA_LAG_DEFAULT,
             fetch_bytes: limits::REPLICA_MEMORY_BYTES,
+            open_segments_max: 2,
             open_logs_max: 0,
             producer_bytes: usize::MAX,
             scrub: ScrubOptions { bytes_per_second: 0, interval: RETENTION_INTERVAL },

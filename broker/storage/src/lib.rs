@@ -35,6 +35,7 @@ mod manifest_copy;
 mod mmap;
 #[cfg(feature = "mutants")]
 pub mod mutant;
+mod open_segments;
 mod output;
 mod poison;
 mod producers;
@@ -69,6 +70,7 @@ pub use log::{
     RepairEvent,
 };
 pub use mmap::PrefaultedMemory;
+pub use open_segments::OpenSegments;
 pub use poison::{PoisonReason, ResourceShortage};
 pub use producers::ProducerSnapshot;
 pub use reader::{Frames, LogReader, ReadAhead, Residency, Scrub, ScrubStepResult, Slice};

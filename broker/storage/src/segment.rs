@@ -4,7 +4,6 @@
 //! log stays readable for readers that still hold it.
 
 use std::io;
-use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, RwLock};
 
@@ -14,10 +13,11 @@ use quire_protocol::ids::{Offset, Timestamp};
 use quire_protocol::limits;
 use quire_protocol::sync::{lock, read_lock, write_lock};
 
-use crate::disk::{Disk, DiskFile, OpenMode};
+use crate::disk::DiskFile;
 use crate::index::{SegmentIndex, max_record_timestamp};
 use crate::manifest::{SealedBounds, SegmentEntry, SegmentFile, SegmentName};
 use crate::mmap::Mapping;
+use crate::open_segments::{Entry, OpenSegments};
 use crate::timestamps::Spans;
 
 #[derive(Debug)]
@@ -82,7 +82,11 @@ pub(crate) struct Extent {
 }
 
 #[derive(Debug)]
-struct OpenFile(Arc<dyn DiskFile>);
+struct OpenFile {
+    file: Arc<dyn DiskFile>,
+    /// `None` while the log appends to the file.
+    entry: Option<Entry>,
+}
 
 impl Extent {
     pub(crate) fn of(sealed: &SealedBounds) -> Extent {
@@ -382,45 +386,65 @@ impl Segment {
         self.is_index_stored.store(true, Ordering::Relaxed);
     }
 
-    /// Returns the file, opening it for reading if necessary.
-    pub(crate) fn open(&self, disk: &dyn Disk, dir: &Path) -> io::Result<Arc<dyn DiskFile>> {
-        if let Some(file) = self.file.load().as_ref() {
-            return Ok(Arc::clone(&file.0));
-        }
-        let file = disk.open(&dir.join(self.file_name()), OpenMode::Read)?;
-        self.file.store(Some(Arc::new(OpenFile(Arc::clone(&file)))));
-        Ok(file)
+    /// Returns the file, if its descriptor is open.
+    pub(crate) fn file(&self) -> Option<Arc<dyn DiskFile>> {
+        self.file.load().as_ref().map(|open| Arc::clone(&open.file))
     }
 
+    /// Whether the segment has a descriptor or a map, so that a read need not open its file.
     pub(crate) fn is_open(&self) -> bool {
-        self.file.load().is_some()
+        self.file.load().is_some() || self.map.load().is_some()
     }
 
     /// Shares the owner's open file with readers.
     pub(crate) fn set_file(&self, file: &Arc<dyn DiskFile>) {
         self.map.store(None);
-        self.file.store(Some(Arc::new(OpenFile(Arc::clone(file)))));
+        self.file.store(Some(Arc::new(OpenFile { file: Arc::clone(file), entry: None })));
+    }
+
+    /// Keeps a descriptor for readers, until `set` needs its place. Does nothing if the segment has another descriptor.
+    pub(crate) fn keep_file(self: &Arc<Self>, file: Arc<dyn DiskFile>, set: &OpenSegments) {
+        let current = self.file.load_full();
+        if current.as_ref().is_some_and(|open| open.entry.is_some() || !Arc::ptr_eq(&open.file, &file)) {
+            return;
+        }
+        set.insert(self, |entry| {
+            let kept = Some(Arc::new(OpenFile { file, entry: Some(entry) }));
+            (self.file.compare_and_swap(&current, kept.clone()), kept)
+        });
+    }
+
+    /// Closes the descriptor that has this number in [`OpenSegments`], if the segment still has it.
+    pub(crate) fn close_descriptor(&self, number: u64) {
+        let current = self.file.load();
+        if current.as_ref().and_then(|open| open.entry.as_ref()).is_some_and(|entry| entry.number == number) {
+            self.file.compare_and_swap(&*current, None);
+        }
     }
 
     /// Drops the descriptor, the map, and the index if it is stored. Running reads keep their handles.
-    /// Returns whether a file or map was open.
+    /// Returns whether there was any.
     pub(crate) fn release_file(&self) -> bool {
         let had_file = self.file.swap(None).is_some();
         let had_map = self.map.swap(None).is_some();
         self.spans().coarsen();
+        let mut had_index = false;
         if self.is_index_stored.load(Ordering::Relaxed) {
-            *write_lock(&self.index) = None;
+            had_index = write_lock(&self.index).take().is_some();
         }
-        had_file || had_map
+        had_file || had_map || had_index
     }
 
-    /// The map of the segment, long enough for `end`; `None` where files are not mapped.
-    pub(crate) fn map(&self, disk: &dyn Disk, dir: &Path, end: u64) -> io::Result<Option<Mapping>> {
+    /// The map of the segment, long enough for `end`; `None` where files are not mapped. A new map needs the file from `open`.
+    pub(crate) fn map(
+        &self,
+        end: u64,
+        open: impl FnOnce() -> io::Result<Arc<dyn DiskFile>>,
+    ) -> io::Result<Option<Mapping>> {
         if let Some(map) = self.map.load().as_ref().filter(|map| map.len() >= end) {
             return Ok(Some(Mapping::clone(map)));
         }
-        let file = self.open(disk, dir)?;
-        let map = file.map(end.max(self.size_limit))?;
+        let map = open()?.map(end.max(self.size_limit))?;
         self.map.store(map.clone().map(Arc::new));
         Ok(map)
     }

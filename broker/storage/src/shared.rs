@@ -13,9 +13,10 @@ use quire_protocol::ids::{Offset, Timestamp};
 use quire_protocol::limits;
 use quire_protocol::sync::lock;
 
-use crate::disk::{Disk, DiskFile};
+use crate::disk::{Disk, DiskFile, OpenMode};
 use crate::epochs::EpochCache;
 use crate::key_index::KeyIndex;
+use crate::open_segments::OpenSegments;
 use crate::recency::WriteRecency;
 use crate::removals::CompactionBounds;
 use crate::retention::DeletionGate;
@@ -23,7 +24,7 @@ use crate::segment::Segment;
 use crate::timestamps::DeletedTimes;
 use crate::transactions::{SharedTransactions, Transactions};
 
-/// Old segments kept open per log: enough for two sequential readers, each reading one segment ahead.
+/// Old segments per log that keep their map and their index: enough for two sequential readers, each reading one segment ahead.
 const OPEN_SEGMENTS_MAX: usize = 4;
 
 /// The state shared by a log and its readers. The owner publishes changes without blocking them.
@@ -48,6 +49,10 @@ pub(crate) struct SharedLog {
     recency: WriteRecency,
     /// Sealed segments that a reader opened, oldest first.
     opened: Mutex<VecDeque<Arc<Segment>>>,
+    /// The broker's limit on the descriptors that readers use.
+    descriptors: OpenSegments,
+    /// The last read that has failed with an I/O error.
+    pub(crate) failed_read: Mutex<Option<FailedRead>>,
     /// How often segments were replaced by compacted or merged copies.
     swap_count: AtomicU64,
     compaction: Mutex<CompactionBounds>,
@@ -65,6 +70,7 @@ impl SharedLog {
         seed: FrameSeed,
         segments: Vec<Arc<Segment>>,
         bounds: Bounds,
+        descriptors: Option<OpenSegments>,
     ) -> SharedLog {
         let size_bytes = segments.iter().map(|segment| segment.position()).sum();
         SharedLog {
@@ -83,6 +89,8 @@ impl SharedLog {
             written: AtomicU64::new(0),
             recency: WriteRecency::default(),
             opened: Mutex::default(),
+            descriptors: descriptors.unwrap_or_else(|| OpenSegments::new(usize::MAX)),
+            failed_read: Mutex::default(),
             swap_count: AtomicU64::new(0),
             compaction: Mutex::default(),
             deleted_times: Mutex::default(),
@@ -212,6 +220,11 @@ impl SharedLog {
 
     pub(crate) fn push_segment(&self, segment: Arc<Segment>) {
         let mut segments = self.segments().to_vec();
+        if let Some(sealed) = segments.last()
+            && let Some(file) = sealed.file()
+        {
+            sealed.keep_file(file, &self.descriptors);
+        }
         segments.push(segment);
         self.segments.store(Arc::new(segments));
         self.close_old_segments();
@@ -293,10 +306,20 @@ impl SharedLog {
         self.publish_key_index(other.key_index());
     }
 
+    /// Returns a segment's file, and opens it for reading if necessary.
+    pub(crate) fn open_file(&self, segment: &Arc<Segment>) -> io::Result<Arc<dyn DiskFile>> {
+        if let Some(file) = segment.file() {
+            return Ok(file);
+        }
+        let file = self.disk.open(&self.dir.join(segment.file_name()), OpenMode::Read)?;
+        segment.keep_file(Arc::clone(&file), &self.descriptors);
+        Ok(file)
+    }
+
     /// Opens a segment for a reader. The one opened longest ago is closed if that makes too many.
     pub(crate) fn open_old_segment(&self, segment: &Arc<Segment>) -> io::Result<Arc<dyn DiskFile>> {
         let was_open = segment.is_open();
-        let file = segment.open(&*self.disk, &self.dir)?;
+        let file = self.open_file(segment)?;
         if !was_open {
             let mut opened = self.lock_open_segments();
             opened.retain(|other| !Arc::ptr_eq(other, segment));
@@ -345,6 +368,13 @@ impl SharedLog {
 fn highest_plausible_timestamp(segment: &Segment) -> Timestamp {
     let lead_ms = limits::DELETED_TIMESTAMP_LEAD_MAX.as_millis() as i64;
     segment.timestamp_bound().min(Timestamp(segment.last_append_time().0.saturating_add(lead_ms)))
+}
+
+/// The arguments of a read, so that it can be repeated.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct FailedRead {
+    pub(crate) from: Offset,
+    pub(crate) max_bytes: usize,
 }
 
 #[derive(Debug, Clone, Copy)]

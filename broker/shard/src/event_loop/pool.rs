@@ -15,7 +15,7 @@ use quire_host::clock::Clock;
 use quire_host::metadata_log::{Metadata, ProposalThrottle};
 use quire_protocol::{BrokerId, limits};
 use quire_storage::disk::Disk;
-use quire_storage::{Journal, SpaceFloor};
+use quire_storage::{Journal, OpenSegments, SpaceFloor};
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 
 use crate::ShardMetrics;
@@ -63,6 +63,8 @@ pub struct ShardsOptions {
     pub fetch_bytes: usize,
     /// Idle logs close their files while more logs than this have one open, over all shards.
     pub open_logs_max: usize,
+    /// How many descriptors the logs keep open for their readers, at least 1.
+    pub open_segments_max: usize,
     /// The memory for the state of idempotent producers, over all shards.
     pub producer_bytes: usize,
     /// Settings of the background check of logs for damage. The rate is for all shards together.
@@ -100,6 +102,7 @@ struct Budgets {
     producers: Arc<ProducerBudget>,
     recovery: Arc<RecoveryBudget>,
     credit: Arc<CreditPool>,
+    open_segments: OpenSegments,
 }
 
 impl Shards {
@@ -125,6 +128,7 @@ impl Shards {
             producers: ProducerBudget::new(options.producer_bytes, options.shards),
             recovery: RecoveryBudget::new(options.shards),
             credit: CreditPool::new(options.fetch_bytes),
+            open_segments: OpenSegments::new(options.open_segments_max),
         };
         let start = |number| start_shard(number, &options, &queue, &health, &budgets);
         let shards = (0..options.shards).map(start).collect::<io::Result<Vec<_>>>()?;
@@ -216,6 +220,7 @@ fn start_shard(
     };
     let mut shard = Shard::new(now, options.broker, store, options.retention_interval, limits, metrics);
     shard.floor.clone_from(&options.floor);
+    shard.open_segments = Some(budgets.open_segments.clone());
     shard.limit_producers(Arc::clone(&budgets.producers));
     shard.backlog = RecoveryBacklog::new(Arc::clone(&budgets.recovery));
     shard.replication.credit_pool = Arc::clone(&budgets.credit);

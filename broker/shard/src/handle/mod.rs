@@ -367,6 +367,12 @@ impl PartitionHandle {
         self.0.holes()
     }
 
+    /// Repeats the last read that has failed with an I/O error. Returns its offset and its error if it fails again, and no repair will
+    /// follow. Blocks on the disk.
+    pub fn repeat_failed_read(&self) -> Option<(Offset, ReadError)> {
+        self.reader().repeat_failed_read().filter(|(_, error)| !is_damage(error, self.0.is_replicated()))
+    }
+
     /// Converts an error of [`PartitionHandle::reader`] for the client. Reports damage to the shard first, which repairs it or rejects
     /// later produce requests.
     pub async fn read_failed(&self, error: ReadError) -> RequestError {

@@ -87,6 +87,7 @@ impl Shard {
             }
             floor => floor.clone(),
         };
-        LogOptions { journal: self.journaled.journal.clone(), floor, ..options }
+        let open_segments = self.open_segments.clone();
+        LogOptions { journal: self.journaled.journal.clone(), floor, open_segments, ..options }
     }
 }

@@ -353,6 +353,10 @@ impl Partition {
         if self.core.log.is_poisoned() && self.journal_deadline().is_some() {
             return;
         }
+        // A reader can meet those pages before a sync reports their loss. Other replicas have them too, and need no restart.
+        if !self.core.shared.is_replicated() && self.core.log.report_lost_write(error) {
+            return;
+        }
         if !self.core.log.report_damage(error) {
             self.on_damage(now, format!("found by {found_by}: {error}"));
         }

@@ -112,3 +112,42 @@ fn appends_at_nearby_times_get_the_same_time_for_their_interval_sync() {
     };
     assert_eq!([0, 10, 124, 130].map(due_after_append_at), [1000, 1000, 1000, 1125]);
 }
+
+/// Damages the last record, which is durable only in the journal, as a failed write-back does. A reader then finds it.
+fn lose_journaled_record(rig: &mut Rig) {
+    let dir = test_store(&rig.disk).partition_dir(PARTITION);
+    let name = rig.disk.list(&dir).expect("the log").into_iter().find(|name| name.ends_with(".log"));
+    rig.disk.flip_bit(&dir.join(name.expect("a segment")), rig.handle().reader().size_bytes() - 1, 0);
+    let error =
+        rig.handle().reader().read(Offset(1), 1, Offset(2), Residency::Any).expect_err("it is damaged");
+    rig.apply_and_run(Event::ReadFailed { partition: PARTITION, error });
+}
+
+#[test]
+fn a_lost_write_that_a_reader_finds_before_the_sync_comes_back_from_the_journal() {
+    let (mut rig, _journal) = with_journaled_record();
+    rig.disk.set_full_when_synced(true);
+    lose_journaled_record(&mut rig);
+    assert!(matches!(*rig.handle().state(), PartitionState::Failed { .. }));
+
+    rig.disk.set_full_when_synced(false);
+    rig.advance_and_run(RETENTION_INTERVAL);
+    assert_eq!(rig.produce_once("third"), [Ok(2)]);
+    assert_eq!(rig.read_offsets(), [0, 1, 2]);
+}
+
+#[test]
+fn the_journal_keeps_a_lost_write_that_no_sync_reports() {
+    let (mut rig, journal) = with_journaled_record();
+    lose_journaled_record(&mut rig);
+    assert!(matches!(*rig.handle().state(), PartitionState::Failed { .. }));
+    assert!(journal.used_bytes() > 0);
+
+    rig.disk.kill();
+    let mut rig = Rig::unopened(rig.disk.clone(), TopicConfig::default(), LeaderEpoch(1));
+    let options = JournalOptions::new(Arc::new(rig.disk.clone()), Path::new("/data"), 1 << 20);
+    rig.shard.use_journal(Journal::open(options).expect("it is intact"));
+    rig.open();
+    assert_eq!(rig.produce_once("third"), [Ok(2)]);
+    assert_eq!(rig.read_offsets(), [0, 1, 2]);
+}

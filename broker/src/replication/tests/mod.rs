@@ -135,6 +135,7 @@ impl Cluster {
             deletion_grace: self.deletion_grace,
             replica_lag: self.replica_lag,
             fetch_bytes: limits::REPLICA_MEMORY_BYTES,
+            open_segments_max: 2,
             open_logs_max: 0,
             producer_bytes: usize::MAX,
             scrub: ScrubOptions { bytes_per_second: 1 << 30, interval: self.scrub_interval },
@@ -145,7 +146,13 @@ impl Cluster {
         let metadata = Arc::clone(&self.metadata);
         let shards = Shards::start(options, metadata.clone()).expect("threads start");
         let partitions = shards.partitions();
-        let replicas = super::start(peers.clone(), metadata.clone(), partitions.clone(), wanted);
+        let replicas = super::start(
+            peers.clone(),
+            metadata.clone(),
+            partitions.clone(),
+            wanted,
+            limits::FETCH_CREDIT_BYTES_MAX,
+        );
         peers.serve();
         self.starts += 1;
         partitions.wait_all_open().await;

@@ -801,7 +801,7 @@ pub fn shortage_of(error: &io::Error) -> Option<ResourceShortage> {
 }
 
 /// Loads the index of the active segment. If its file is missing or too short, the repair builds the index later.
-fn load_index_for_seal(shared: &SharedLog, active: &Segment, repairs_holes: bool) -> io::Result<()> {
+fn load_index_for_seal(shared: &SharedLog, active: &Arc<Segment>, repairs_holes: bool) -> io::Result<()> {
     match recovery::load_active_index(shared, active) {
         Err(error) if repairs_holes && is_file_damaged(&error) => {
             let mut index = SegmentIndex::new(active.base_offset());

@@ -15,6 +15,7 @@ use quire_protocol::ids::Offset;
 
 use super::Log;
 use super::schedule::state::DueJob;
+use crate::error::ReadError;
 use crate::journal::{FrameMark, FramePlace, JournalWork, Lease, StagedFrames};
 
 /// A sync of at least so many bytes goes to the segment, so that bulk loads write each byte once.
@@ -45,6 +46,8 @@ struct Journaled {
     bytes: u64,
     /// The journal's position at which the segments must be synced.
     deadline: u64,
+    /// A reader has found one of these frames damaged in its segment.
+    is_lost: bool,
 }
 
 impl Journaling {
@@ -69,7 +72,8 @@ impl Journaling {
     }
 
     pub(super) fn on_journaled(&mut self, first_offset: Offset, bytes: u64, deadline: u64) {
-        self.journaled.get_or_insert(Journaled { first_offset, bytes: 0, deadline }).bytes += bytes;
+        self.journaled.get_or_insert(Journaled { first_offset, bytes: 0, deadline, is_lost: false }).bytes +=
+            bytes;
     }
 
     pub(super) fn on_refused(&mut self) {
@@ -92,6 +96,11 @@ impl Journaling {
         *self = Journaling::new(self.lease.take());
     }
 
+    /// Whether the segments have lost a frame that the journal still has.
+    pub(super) fn has_lost_frames(&self) -> bool {
+        self.journaled.is_some_and(|journaled| journaled.is_lost)
+    }
+
     pub(super) fn journaled_bytes(&self) -> u64 {
         self.journaled.map_or(0, |journaled| journaled.bytes)
     }
@@ -101,6 +110,19 @@ impl Log {
     /// If some frames are durable only in the journal: the [`crate::Journal::position`] from which [`Log::next_job`] returns their sync.
     pub fn journal_deadline(&self) -> Option<u64> {
         self.journaling.journaled.map(|journaled| journaled.deadline)
+    }
+
+    /// Handles a reader's error as a failed write-back, if the journal has the damaged frame. Returns whether it has.
+    ///
+    /// The next sync then poisons the log, and the next open restores the frame from the journal.
+    pub fn report_lost_write(&mut self, error: &ReadError) -> bool {
+        let (Some(journaled), ReadError::Corrupt { offset, .. }) = (&mut self.journaling.journaled, error)
+        else {
+            return false;
+        };
+        let is_journaled = *offset >= journaled.first_offset;
+        journaled.is_lost |= is_journaled;
+        is_journaled
     }
 
     /// Returns the last `len` bytes of the log, if they are in memory. Small appends are, until their sync starts.
@@ -140,6 +162,7 @@ impl Log {
             || (!self.options.is_synced && self.flush.unsynced_bytes >= ENTRY_BYTES_MAX)
             || !self.flush.sealed.is_empty()
             || self.is_corrupt()
+            || journaled.is_lost
             || lease.journal.position() >= journaled.deadline
     }
 

@@ -40,6 +40,7 @@ use crate::jobs::{SuspicionUpdate, shortage_of};
 use crate::journal::Journal;
 use crate::key_index::StepKind;
 use crate::manifest::{Manifest, SEGMENT_LEN_MAX};
+use crate::open_segments::OpenSegments;
 use crate::poison::{Poison, PoisonReason, ResourceShortage};
 use crate::producers::ProducerSnapshot;
 use crate::reader::LogReader;
@@ -92,6 +93,8 @@ pub struct LogOptions {
     pub floor: Option<SpaceFloor>,
     /// The broker's journal, which takes the log's small syncs. Only the value at the open counts.
     pub journal: Option<Journal>,
+    /// The broker's limit on the descriptors that readers use. Only the value at the open counts.
+    pub open_segments: Option<OpenSegments>,
 }
 
 impl Default for LogOptions {
@@ -108,6 +111,7 @@ impl Default for LogOptions {
             repairs_holes: false,
             floor: None,
             journal: None,
+            open_segments: None,
         }
     }
 }

@@ -7,6 +7,7 @@
 mod ahead;
 mod by_time;
 mod committed;
+mod failures;
 mod frames;
 mod scrub;
 mod size;
@@ -143,7 +144,7 @@ impl LogReader {
                 .and_then(|source| source.read_from(from, max_bytes, below));
             // If compaction replaced the segment meanwhile, retry with the new one.
             if !self.was_replaced(&segment, &read) {
-                return read;
+                return read.inspect_err(|error| self.note_failure(from, max_bytes, error));
             }
         }
     }

@@ -66,7 +66,10 @@ impl LogReader {
             Err(_) if !self.shared.segments().iter().any(|other| Arc::ptr_eq(other, segment)) => {
                 Ok(ScrubStepResult { bytes: 0, rest: Some(Scrub { next, place: None, chain: None }) })
             }
-            checked => checked,
+            // The step reads up to one chunk more than it checks.
+            checked => checked.inspect_err(|error| {
+                self.note_failure(next, bytes_max.saturating_add(READ_CHUNK_BYTES) as usize, error)
+            }),
         }
     }
 

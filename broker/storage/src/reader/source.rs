@@ -72,7 +72,7 @@ impl<'a> SegmentView<'a> {
         }
         // An old segment is mapped only after a thread that may block has opened it.
         if is_recent || segment.is_open() {
-            let map = segment.map(&*shared.disk, &shared.dir, end);
+            let map = segment.map(end, || shared.open_file(segment));
             source.map = map.map_err(|error| source.io_error(error))?;
         }
         if !segment.has_index() {

@@ -3,6 +3,7 @@
 use std::io::{self, ErrorKind::NotFound, ErrorKind::UnexpectedEof};
 use std::ops::Range;
 use std::path::Path;
+use std::sync::Arc;
 
 use quire_protocol::frame::{self, FrameHeader, FrameSeed};
 use quire_protocol::ids::{Offset, Timestamp};
@@ -21,7 +22,7 @@ use crate::small_file::LoadError;
 
 const READ_CHUNK_BYTES: u64 = 256 * 1024;
 
-pub(crate) fn load_index(shared: &SharedLog, segment: &Segment) -> io::Result<()> {
+pub(crate) fn load_index(shared: &SharedLog, segment: &Arc<Segment>) -> io::Result<()> {
     let (disk, dir) = (&*shared.disk, shared.dir.as_path());
     match SegmentIndex::load(disk, dir, segment.name(), &segment.sealed_bounds()) {
         Ok(index) => segment.set_index_if_absent(index, true),
@@ -33,7 +34,7 @@ pub(crate) fn load_index(shared: &SharedLog, segment: &Segment) -> io::Result<()
                 _ => tracing::warn!(%log, segment = file, %error, "rebuilding an index"),
             }
             let mut index = SegmentIndex::new(segment.base_offset());
-            let bytes = FileBytes(segment.open(disk, dir)?);
+            let bytes = FileBytes(shared.open_file(segment)?);
             let interval = segment.index_interval();
             // A short file is indexed as far as it goes. A read beyond that reports the damage.
             let end = segment.position().min(bytes.0.len()?);
@@ -45,7 +46,7 @@ pub(crate) fn load_index(shared: &SharedLog, segment: &Segment) -> io::Result<()
 }
 
 /// Loads the active segment's index for further appends, which also yields the segment's largest timestamp.
-pub(crate) fn load_active_index(shared: &SharedLog, segment: &Segment) -> io::Result<()> {
+pub(crate) fn load_active_index(shared: &SharedLog, segment: &Arc<Segment>) -> io::Result<()> {
     if segment.max_timestamp() != Segment::TIMESTAMP_UNKNOWN {
         return Ok(());
     }
@@ -55,7 +56,7 @@ pub(crate) fn load_active_index(shared: &SharedLog, segment: &Segment) -> io::Re
         len: segment.position(),
         interval: segment.index_interval(),
     };
-    let bytes = FileBytes(segment.open(&*shared.disk, &shared.dir)?);
+    let bytes = FileBytes(shared.open_file(segment)?);
     let (index, _) = load_or_rebuild_index(&*shared.disk, &shared.dir, shared.seed, &bytes, covered)?;
     segment.set_active_index(index);
     Ok(())

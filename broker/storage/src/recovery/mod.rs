@@ -473,7 +473,8 @@ impl OpenContext<'_> {
         let high_watermark = tail.high_watermark.clamp(log_start.min(end), end);
         let bounds = Bounds { log_start, high_watermark, end };
         let (disk, dir) = (Arc::clone(&self.disk), self.dir.clone());
-        Arc::new(SharedLog::new(disk, dir, FrameSeed::new(self.partition), segments, bounds))
+        let descriptors = self.options.open_segments.clone();
+        Arc::new(SharedLog::new(disk, dir, FrameSeed::new(self.partition), segments, bounds, descriptors))
     }
 }
 

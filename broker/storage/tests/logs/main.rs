@@ -17,6 +17,7 @@ mod maintenance;
 mod merging;
 mod os_disk;
 mod preallocation;
+mod readers;
 mod repair;
 mod replica;
 mod retention;

@@ -44,6 +44,20 @@ def lost_broker(site: Site, operator: Operator) -> None:
     site.boot(host)
 
 
+@provokes("replicas-stalled", minutes=3)
+def forgotten_throttle(site: Site, operator: Operator) -> None:
+    site.found_cluster()
+    site("topic", "create", "large", "--partitions", 1, "--replicas", 3, "--config", "max.message.bytes=16000000")
+    site("topic", "alter", "large", "--config", "catch.up.bytes.per.second=65536")
+    site.halt(2)
+    # At this throttle, the second record follows the first after three minutes.
+    site("produce", "large", input=("x" * 12_000_000 + "\n") * 2)
+
+    site.boot(2)
+    assert "large-0" in operator.sees("replicas-stalled", 120)
+    site("topic", "alter", "large", "--config", "catch.up.bytes.per.second=-1")
+
+
 @provokes("broker-absent", minutes=4)
 def long_maintenance(site: Site, operator: Operator) -> None:
     site.found_cluster()

@@ -44,6 +44,24 @@ def flipped_bits(site: Site, operator: Operator) -> None:
     assert site("consume", "orders", "--no-follow").split() == ["first", "third"]
 
 
+@provokes("log-unreadable")
+def unreadable_segment(site: Site, operator: Operator) -> None:
+    site.found_standalone()
+    site("topic", "create", "orders", "--partitions", 1, "--config", "segment.bytes=64KiB")
+    for _ in range(3):
+        site("produce", "orders", input="x" * 40_000 + "\n")
+    site.restart(1)
+    # A link to itself cannot be opened, not even by root.
+    segment = min(site.topic_folder(1, "orders").rglob("*.log"))
+    kept = segment.rename(site.disk(1) / "kept")
+    segment.symlink_to(segment.name)
+
+    assert not site.succeeds("consume", "orders", "--no-follow", timeout=90)
+    assert "orders-0 from offset 0" in operator.sees("log-unreadable")
+    kept.replace(segment)
+    assert len(site("consume", "orders", "--no-follow").split()) == 3
+
+
 @provokes("journal-lost")
 def deleted_journal(site: Site, operator: Operator) -> None:
     site.found_standalone()

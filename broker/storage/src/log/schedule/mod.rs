@@ -597,6 +597,11 @@ impl Log {
     }
 
     fn on_sync_result(&mut self, point: Checkpoint, bytes: u64, result: io::Result<()>) -> JobEffects {
+        // The kernel's own error comes first, because a lack of space needs no restart.
+        let result = match result {
+            Ok(()) if self.journaling.has_lost_frames() => Err(io::Error::other("the disk has lost a write")),
+            result => result,
+        };
         if let Some(failed) = self.end_sync(result) {
             return failed;
         }
