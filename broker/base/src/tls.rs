@@ -47,6 +47,19 @@ pub fn client_config(
     config.map(Arc::new).map_err(|error| format!("cannot use {certificate} with {key}: {error}"))
 }
 
+/// Like [`client_config`], for certificates and a key that are in memory. Blocking.
+pub fn client_config_from(
+    authorities: Option<Vec<CertificateDer<'static>>>,
+    identity: Option<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>)>,
+) -> Result<Arc<ClientConfig>, rustls::Error> {
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(authorities.unwrap_or_else(system_roots));
+    match identity {
+        Some((chain, key)) => trusting(roots).with_client_auth_cert(chain, key).map(Arc::new),
+        None => Ok(Arc::new(trusting(roots).with_no_client_auth())),
+    }
+}
+
 pub(crate) fn trusting(roots: RootCertStore) -> ConfigBuilder<ClientConfig, WantsClientCert> {
     ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()

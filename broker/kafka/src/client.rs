@@ -18,6 +18,8 @@ use super::{Call, ClientError, Login, Stage, printable, schema};
 
 /// Requests up to this size are sent before the first response is read. They fit the sockets' buffers, so both sides cannot block.
 const PIPELINE_BYTES: usize = 16 * 1024;
+/// Room for the length and the header of a request.
+const HEADER_BYTES_MAX: usize = 32;
 /// The part of an oversized batch that is kept. It includes the batch's header.
 const OVERSIZED_BYTES_KEPT: usize = 1024;
 
@@ -136,6 +138,39 @@ impl Client {
         Ok(responses)
     }
 
+    /// Sends a request without waiting for earlier responses. [`Client::next_response`] returns the responses in order. They must be
+    /// small, because nothing reads them while this writes.
+    pub async fn submit<Q: Call>(&mut self, request: &Q, version: i16) -> Result<(), ClientError> {
+        if self.received == self.sent {
+            self.wait_until_ready().await?;
+        }
+        self.send(std::slice::from_ref(request), version).await
+    }
+
+    /// Sends a request that gets no response, such as a Produce request with `acks=0`.
+    pub async fn send_unanswered<Q: Call>(&mut self, request: &Q, version: i16) -> Result<(), ClientError> {
+        self.wait_until_ready().await?;
+        self.send(std::slice::from_ref(request), version).await?;
+        self.received = self.sent;
+        Ok(())
+    }
+
+    /// Waits without a deadline until a response begins to arrive. Cancel safe.
+    pub async fn wait_for_response(&mut self) -> Result<(), ClientError> {
+        self.stream.wait_for_length().await
+    }
+
+    /// Reads the response to the oldest request of [`Client::submit`].
+    pub async fn next_response<Q: Call>(&mut self, version: i16) -> Result<Q::Response, ClientError> {
+        let mut limits = ResponseLimits::DEFAULT;
+        self.receive::<Q>(version, &mut limits).await
+    }
+
+    /// Whether the session must be renewed. That happens only while no response is outstanding.
+    pub fn is_renewal_due(&self) -> bool {
+        self.renewal.as_ref().is_some_and(|(due, _)| *due <= Instant::now())
+    }
+
     /// Sends a request at once, and reads its response.
     pub(super) async fn exchange<Q: Call>(
         &mut self,
@@ -179,6 +214,7 @@ impl Client {
                 .with_request_api_version(version)
                 .with_correlation_id(id)
                 .with_client_id(Some(super::standby::CLIENT_ID.into()));
+            bytes.reserve(HEADER_BYTES_MAX + request.compute_size(version).unwrap_or(0));
             bytes.put_u32(0);
             let encoded = header
                 .encode(&mut bytes, Q::header_version(version))

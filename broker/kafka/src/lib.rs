@@ -9,11 +9,11 @@
 //! | `responses.rs` | the versions that the client sends, and the schemas of their responses |
 //! | `standby.rs` | the request between Quire clusters |
 //!
-//! The crate is internal to the broker, and any release may change it.
+//! The crate is internal to the broker and to `quire bench`, and any release may change it.
 #![forbid(unsafe_code)]
 #![allow(
     missing_docs,
-    reason = "only the broker uses these items, and most have the names of Kafka's protocol"
+    reason = "only the broker and the benchmark use these items, and most have the names of Kafka's protocol"
 )]
 
 mod client;

@@ -17,6 +17,12 @@ pub enum SaslMechanism {
 }
 
 impl SaslMechanism {
+    pub const ALL: [SaslMechanism; 3] = [
+        SaslMechanism::Plain,
+        SaslMechanism::Scram(ScramMechanism::Sha256),
+        SaslMechanism::Scram(ScramMechanism::Sha512),
+    ];
+
     pub fn name(self) -> &'static str {
         match self {
             SaslMechanism::Plain => "PLAIN",
@@ -30,6 +36,7 @@ impl SaslMechanism {
 const RENEWAL_INTERVAL_MIN: Duration = Duration::from_secs(1);
 const RENEWAL_INTERVAL_MAX: Duration = Duration::from_secs(24 * 3600);
 
+#[derive(Clone)]
 pub struct Login {
     pub mechanism: SaslMechanism,
     pub user: String,

@@ -9,12 +9,16 @@ use kafka_protocol::messages::{
     self,
     api_versions_response::ApiVersion,
     consumer_group_describe_response::{DescribedGroup as ConsumerGroup, Member, TopicPartitions},
+    create_topics_response::CreatableTopicResult,
+    delete_records_response::{DeleteRecordsPartitionResult, DeleteRecordsTopicResult},
+    delete_topics_response::DeletableTopicResult,
     describe_acls_response::{AclDescription, DescribeAclsResource},
     describe_client_quotas_response::{EntityData, EntryData, ValueData},
     describe_configs_response::{
         DescribeConfigsResourceResult, DescribeConfigsResult, DescribeConfigsSynonym,
     },
     describe_groups_response::{DescribedGroup, DescribedGroupMember},
+    describe_log_dirs_response::{DescribeLogDirsPartition, DescribeLogDirsResult, DescribeLogDirsTopic},
     describe_share_group_offsets_response::{
         DescribeShareGroupOffsetsResponseGroup, DescribeShareGroupOffsetsResponsePartition,
         DescribeShareGroupOffsetsResponseTopic,
@@ -28,6 +32,7 @@ use kafka_protocol::messages::{
         OffsetFetchResponseGroup, OffsetFetchResponsePartitions, OffsetFetchResponseTopics,
     },
     offset_for_leader_epoch_response::{EpochEndOffset, OffsetForLeaderTopicResult},
+    produce_response::{PartitionProduceResponse, TopicProduceResponse},
 };
 use kafka_protocol::protocol::Request;
 
@@ -77,6 +82,12 @@ calls! {
     DescribeAclsRequest, "DescribeAcls", 1..=3, DESCRIBE_ACLS, throttle_time_ms;
     DescribeUserScramCredentialsRequest, "DescribeUserScramCredentials", 0..=0, DESCRIBE_USER_SCRAM_CREDENTIALS, throttle_time_ms;
     DescribeClientQuotasRequest, "DescribeClientQuotas", 0..=1, DESCRIBE_CLIENT_QUOTAS, throttle_time_ms;
+    ProduceRequest, "Produce", 7..=7, PRODUCE, throttle_time_ms;
+    InitProducerIdRequest, "InitProducerId", 1..=1, INIT_PRODUCER_ID, throttle_time_ms;
+    CreateTopicsRequest, "CreateTopics", 3..=3, CREATE_TOPICS, throttle_time_ms;
+    DeleteTopicsRequest, "DeleteTopics", 3..=3, DELETE_TOPICS, throttle_time_ms;
+    DeleteRecordsRequest, "DeleteRecords", 1..=1, DELETE_RECORDS, throttle_time_ms;
+    DescribeLogDirsRequest, "DescribeLogDirs", 4..=4, DESCRIBE_LOG_DIRS, throttle_time_ms;
 }
 
 static API_VERSION: &[Field] = &[int16("api_key"), int16("min_version"), int16("max_version")];
@@ -382,5 +393,78 @@ static DESCRIBE_CLIENT_QUOTAS: Schema = Schema {
         int16("error_code"),
         text("error_message").nullable_from(0),
         list::<EntryData>("entries", &Kind::Struct(ENTRY_DATA)).nullable_from(0),
+    ],
+};
+
+static PRODUCE_PARTITION: &[Field] = &[
+    int32("index"),
+    int16("error_code"),
+    int64("base_offset"),
+    int64("log_append_time_ms"),
+    int64("log_start_offset"),
+];
+static PRODUCE_TOPIC: &[Field] = &[
+    text("name"),
+    list::<PartitionProduceResponse>("partition_responses", &Kind::Struct(PRODUCE_PARTITION)),
+];
+static PRODUCE: Schema = Schema {
+    flexible_from: 9,
+    fields: &[
+        list::<TopicProduceResponse>("responses", &Kind::Struct(PRODUCE_TOPIC)),
+        int32("throttle_time_ms"),
+    ],
+};
+
+static INIT_PRODUCER_ID: Schema = Schema {
+    flexible_from: 2,
+    fields: &[int32("throttle_time_ms"), int16("error_code"), int64("producer_id"), int16("producer_epoch")],
+};
+
+static CREATED_TOPIC: &[Field] = &[text("name"), int16("error_code"), text("error_message").nullable_from(0)];
+static CREATE_TOPICS: Schema = Schema {
+    flexible_from: 5,
+    fields: &[
+        int32("throttle_time_ms"),
+        list::<CreatableTopicResult>("topics", &Kind::Struct(CREATED_TOPIC)),
+    ],
+};
+
+static DELETED_TOPIC: &[Field] = &[text("name"), int16("error_code")];
+static DELETE_TOPICS: Schema = Schema {
+    flexible_from: 4,
+    fields: &[
+        int32("throttle_time_ms"),
+        list::<DeletableTopicResult>("responses", &Kind::Struct(DELETED_TOPIC)),
+    ],
+};
+
+static TRIMMED_PARTITION: &[Field] = &[int32("partition_index"), int64("low_watermark"), int16("error_code")];
+static TRIMMED_TOPIC: &[Field] =
+    &[text("name"), list::<DeleteRecordsPartitionResult>("partitions", &Kind::Struct(TRIMMED_PARTITION))];
+static DELETE_RECORDS: Schema = Schema {
+    flexible_from: 2,
+    fields: &[
+        int32("throttle_time_ms"),
+        list::<DeleteRecordsTopicResult>("topics", &Kind::Struct(TRIMMED_TOPIC)),
+    ],
+};
+
+static LOG_DIR_PARTITION: &[Field] =
+    &[int32("partition_index"), int64("partition_size"), int64("offset_lag"), int8("is_future_key")];
+static LOG_DIR_TOPIC: &[Field] =
+    &[text("name"), list::<DescribeLogDirsPartition>("partitions", &Kind::Struct(LOG_DIR_PARTITION))];
+static LOG_DIR: &[Field] = &[
+    int16("error_code"),
+    text("log_dir"),
+    list::<DescribeLogDirsTopic>("topics", &Kind::Struct(LOG_DIR_TOPIC)),
+    int64("total_bytes"),
+    int64("usable_bytes"),
+];
+static DESCRIBE_LOG_DIRS: Schema = Schema {
+    flexible_from: 2,
+    fields: &[
+        int32("throttle_time_ms"),
+        int16("error_code"),
+        list::<DescribeLogDirsResult>("results", &Kind::Struct(LOG_DIR)),
     ],
 };

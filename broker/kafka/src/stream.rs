@@ -4,7 +4,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::{BufMut, BytesMut};
+use bytes::{Buf, BufMut, BytesMut};
 use quire_base::tcp;
 use quire_protocol::limits;
 use rustls::{CertificateError, ClientConfig, Error as RustlsError};
@@ -24,6 +24,8 @@ impl<T: AsyncRead + AsyncWrite + Send + Sync + Unpin> Socket for T {}
 
 pub(super) struct Stream {
     socket: Box<dyn Socket>,
+    /// The bytes of the next response's length that have arrived.
+    length: BytesMut,
     pub(super) stage: Stage,
     /// The broker's chain; empty without TLS.
     pub(super) certificates: Vec<CertificateDer<'static>>,
@@ -31,7 +33,12 @@ pub(super) struct Stream {
 
 impl Stream {
     pub(super) fn new(socket: impl Socket + 'static) -> Stream {
-        Stream { socket: Box::new(socket), stage: Stage::Greeting, certificates: Vec::new() }
+        Stream {
+            socket: Box::new(socket),
+            length: BytesMut::new(),
+            stage: Stage::Greeting,
+            certificates: Vec::new(),
+        }
     }
 
     /// The caller bounds the time.
@@ -64,7 +71,20 @@ impl Stream {
 
     /// Reads the length of the next response, which the broker may hold back for `wait`.
     pub(super) async fn read_length(&mut self, wait: Duration) -> Result<usize, ClientError> {
-        Ok(within(wait + limits::SOURCE_SILENCE_MAX, self.stage, self.socket.read_u32()).await? as usize)
+        timeout(wait + limits::SOURCE_SILENCE_MAX, self.wait_for_length())
+            .await
+            .map_err(|_| ClientError::Timeout)??;
+        Ok(self.length.get_u32() as usize)
+    }
+
+    /// Waits until the length of the next response has arrived. Cancel safe.
+    pub(super) async fn wait_for_length(&mut self) -> Result<(), ClientError> {
+        while let missing @ 1.. = size_of::<u32>() - self.length.len() {
+            if !matches!(self.socket.read_buf(&mut (&mut self.length).limit(missing)).await, Ok(1..)) {
+                return Err(ClientError::Closed(self.stage));
+            }
+        }
+        Ok(())
     }
 
     /// Appends exactly `len` bytes. The memory is not zeroed first.

@@ -23,7 +23,7 @@ pub struct CallEntry {
 /// Lists every request that the client sends.
 // Only callers compile an inline function, so the program does not pay for these encoders.
 #[inline]
-pub fn all_calls() -> [CallEntry; 15] {
+pub fn all_calls() -> [CallEntry; 21] {
     fn entry<Q: Call>() -> CallEntry {
         let round_trip = |bytes: &mut Bytes, version| {
             let mut again = Vec::new();
@@ -47,5 +47,11 @@ pub fn all_calls() -> [CallEntry; 15] {
         entry::<DescribeAclsRequest>(),
         entry::<DescribeUserScramCredentialsRequest>(),
         entry::<DescribeClientQuotasRequest>(),
+        entry::<ProduceRequest>(),
+        entry::<InitProducerIdRequest>(),
+        entry::<CreateTopicsRequest>(),
+        entry::<DeleteTopicsRequest>(),
+        entry::<DeleteRecordsRequest>(),
+        entry::<DescribeLogDirsRequest>(),
     ]
 }
