@@ -133,6 +133,7 @@ const CRATE_RULES: &[CrateRules] = &[
             "quire-command",
             "quire-console",
             "quire-drill",
+            "quire-kafka",
         ],
         may_not_touch: FORBIDDEN_IN_TOOLS,
     },
@@ -192,12 +193,13 @@ const DEPENDENTS: &[(&str, &[&str])] = &[
             "broker/shard",
             "broker",
             "client/testing",
+            "tools/bench",
             "tools/admin",
             "tools",
             "tests/simulator",
         ],
     ),
-    ("quire-kafka", &["broker", "client/testing", "tools/admin", "tools"]),
+    ("quire-kafka", &["broker", "client/testing", "tools/bench", "tools/admin", "tools"]),
     ("quire-shard", &["broker", "client/testing", "tools/admin", "tools", "tests/simulator"]),
 ];
 

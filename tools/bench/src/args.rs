@@ -12,11 +12,12 @@ use quire_command::output;
 use quire_command::time::parse_duration;
 use quire_protocol::{CollectBTree, limits, quantity};
 
-use super::load::produce::PhaseLimit;
+use super::broker::{Endpoint, RunningCluster};
 use super::payload::{ContentSettings, STAMP_LEN};
 use super::probe::AdminUrl;
-use super::report::{Scenario, Settings};
+use super::report::{KafkaBrokers, Scenario, Settings};
 use super::size::{RecordSize, RecordSizes};
+use super::values::Values;
 use super::warm_up;
 
 /// Limit on producers and on consumers, because each has its own socket.
@@ -46,6 +47,9 @@ pub struct LoadArgs {
     /// Size of a value: 1KiB, from..to (100..2000), or weighted (100:9,10000:1)
     #[arg(long, value_name = "SIZE", default_value = "1KiB", help_heading = "Load")]
     record_size: Vec<RecordSizes>,
+    /// Take the values from the lines of a file, in place of random bytes that no compression shrinks
+    #[arg(long, value_name = "FILE", conflicts_with = "record_size", value_parser = path_parser(), help_heading = "Load")]
+    values: Option<PathBuf>,
     /// Different keys; 0 for records without one
     #[arg(long, value_name = "N", default_value_t = 0, value_parser = clap::value_parser!(u64).range(0..=KEYS_MAX), help_heading = "Load")]
     keys: u64,
@@ -75,22 +79,24 @@ pub struct LoadArgs {
     #[arg(long, value_name = "N", default_value_t = 1)]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=TOPICS_MAX), help_heading = "Topic and connections")]
     topics: u32,
-    /// Partitions of each topic
-    #[arg(long, value_name = "N", default_value_t = 1)]
+    /// Partitions of each topic [default: 1; on a running cluster, enough for every broker to lead one]
+    #[arg(long, value_name = "N")]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=i64::from(limits::TOPIC_PARTITIONS_MAX)))]
     #[arg(help_heading = "Topic and connections")]
-    partitions: u32,
+    partitions: Option<u32>,
     /// Whether an acknowledgement waits for the disk (always) or for the page cache (interval)
     #[arg(
         long,
         value_enum,
         value_delimiter = ',',
         default_value = "always",
+        conflicts_with = "kafka",
         help_heading = "Topic and connections"
     )]
     sync: Vec<SyncArg>,
-    /// Replicas of each partition; the benchmark starts as many brokers for itself
-    #[arg(long, value_name = "N", value_delimiter = ',', default_value = "1")]
+    /// Replicas of each partition; the benchmark starts as many brokers for itself [default: 1; --cluster: as its topics get;
+    /// --kafka: 3, or as many as there are brokers]
+    #[arg(long, value_name = "N", value_delimiter = ',')]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=limits::REPLICAS_MAX as i64), help_heading = "Topic and connections")]
     replicas: Vec<u32>,
     /// Another setting of the topic, e.g. retention.bytes=1073741824; may be repeated
@@ -102,9 +108,13 @@ pub struct LoadArgs {
         value_enum,
         value_delimiter = ',',
         default_value = "aes-128-gcm",
+        conflicts_with = "kafka",
         help_heading = "Topic and connections"
     )]
     cipher: Vec<CipherArg>,
+    /// Search the highest rate whose p99 is at most this: 20ms. With --rate, say whether the cluster carries that load
+    #[arg(long, value_name = "TIME", value_parser = parse_duration, conflicts_with_all = ["count", "matrix"], help_heading = "Measurement")]
+    p99: Option<Duration>,
     /// How long to measure: 10s, 2m [default: 5s; consume: once through what was written]
     #[arg(long, value_name = "TIME", value_parser = seconds_or_duration, conflicts_with = "count", help_heading = "Measurement")]
     duration: Option<Duration>,
@@ -135,13 +145,23 @@ pub struct LoadArgs {
     #[arg(long, help_heading = "Measurement")]
     pub(super) matrix: bool,
     /// Load the running broker of --profile in place of one started for the benchmark
-    #[arg(long, help_heading = "Broker")]
+    #[arg(long, group = "running", help_heading = "Broker")]
     pub(super) cluster: bool,
+    /// Load these brokers over Kafka's protocol: Apache Kafka's, or Quire's listeners
+    #[arg(long, value_name = "HOST:PORT", group = "running", help_heading = "Broker")]
+    pub(super) kafka: Option<String>,
+    /// A Kafka client's properties file, for its TLS and SASL settings
+    #[arg(long, value_name = "FILE", requires = "kafka", value_parser = path_parser(), help_heading = "Broker")]
+    pub(super) command_config: Option<PathBuf>,
+    /// The most that a repetition writes to one broker [default: half of what the fullest disk has until it is 90% full;
+    /// 1GiB if the user may not see the disks]
+    #[arg(long, value_name = "SIZE", value_parser = parse_bytes, help_heading = "Broker")]
+    store_max: Option<u64>,
     /// A running broker's admin address, for its processor time, memory and disk load: http://HOST:9644; repeat it for each
-    #[arg(long, value_name = "URL", requires = "cluster", help_heading = "Broker")]
+    #[arg(long, value_name = "URL", requires = "running", help_heading = "Broker")]
     pub(super) admin: Vec<AdminUrl>,
     /// Keep the data of the benchmark's own brokers in a temporary folder in DIR: the disk to measure
-    #[arg(long, value_name = "DIR", conflicts_with = "cluster", help_heading = "Broker", value_parser = path_parser())]
+    #[arg(long, value_name = "DIR", conflicts_with = "running", help_heading = "Broker", value_parser = path_parser())]
     pub(super) data: Option<PathBuf>,
     /// Run with the benchmark's own brokers in a network namespace whose loopback has this MTU; Ethernet's is 1500 (Linux)
     #[arg(long, value_name = "BYTES", value_parser = clap::value_parser!(u32).range(MTU_RANGE), help_heading = "Broker")]
@@ -256,26 +276,39 @@ impl LoadArgs {
     ///
     /// # Errors
     /// If the flags conflict.
-    pub fn plans(&self, scenario: Scenario, broker: Option<String>) -> Result<Vec<Plan>, Failure> {
+    pub fn plans(&self, scenario: Scenario, cluster: Option<&RunningCluster>) -> Result<Vec<Plan>, Failure> {
         let sizes: Vec<&RecordSize> = self.record_size.iter().flat_map(|sizes| &sizes.0).collect();
-        let combinations = self.sync.len() * self.cipher.len() * self.replicas.len() * sizes.len();
+        let usual_replicas = [cluster.map_or(1, |cluster| cluster.replicas)];
+        let replicas = if self.replicas.is_empty() { &usual_replicas[..] } else { &self.replicas };
+        let partitions = self
+            .partitions
+            .unwrap_or_else(|| cluster.map_or(1, |cluster| cluster.brokers.div_ceil(self.topics).max(1)));
+        let combinations = self.sync.len() * self.cipher.len() * replicas.len() * sizes.len();
         if combinations > 1 && !self.matrix {
             return Err(Failure::usage("several values of --sync, --cipher, --replicas or --record-size")
                 .hint("to run every combination, add --matrix"));
         }
-        self.validate(scenario, &sizes)?;
-        if broker.is_some() && self.page_cache_warm_up.is_some() {
+        self.validate(scenario, &sizes, partitions)?;
+        let values = self.values.as_deref().map(Values::read).transpose()?;
+        self.warn_of_compression(values.as_ref());
+        if cluster.is_some() && self.page_cache_warm_up.is_some() {
             output::note(
-                "warning: --page-cache-warm-up has no effect with --cluster; it works only with the benchmark's own brokers",
+                "warning: --page-cache-warm-up has no effect with running brokers; it works only with the benchmark's own brokers",
             );
         }
         let mut plans = Vec::with_capacity(combinations);
         for sync in &self.sync {
             for cipher in &self.cipher {
-                for replicas in &self.replicas {
+                for replicas in replicas {
                     for size in &sizes {
-                        let cell = MatrixCell { sync: *sync, cipher: *cipher, replicas: *replicas, size };
-                        plans.push(self.plan(scenario, broker.clone(), &cell));
+                        let cell = MatrixCell {
+                            sync: *sync,
+                            cipher: *cipher,
+                            replicas: *replicas,
+                            partitions,
+                            size,
+                        };
+                        plans.push(self.plan(scenario, cluster, values.as_ref(), &cell));
                     }
                 }
             }
@@ -283,7 +316,34 @@ impl LoadArgs {
         Ok(plans)
     }
 
-    fn validate(&self, scenario: Scenario, sizes: &[&RecordSize]) -> Result<(), Failure> {
+    fn warn_of_compression(&self, values: Option<&Values>) {
+        match values {
+            _ if self.compression == CompressionArg::None => {}
+            None => output::note(
+                "warning: random values do not shrink; to measure --compression, give your own with --values FILE",
+            ),
+            Some(values) if values.total_bytes() < self.batch_bytes => {
+                output::note(
+                    "warning: --values has less than one batch, so values repeat and shrink more than real ones do",
+                );
+            }
+            Some(_) => {}
+        }
+    }
+
+    fn validate(&self, scenario: Scenario, sizes: &[&RecordSize], partitions: u32) -> Result<(), Failure> {
+        if self.p99.is_some() && scenario == Scenario::Consume {
+            return Err(Failure::usage("--p99 searches a rate of producing, and consume only reads")
+                .hint("use 'quire bench end-to-end'"));
+        }
+        if self.p99.is_some() && self.acks == AcksArg::None && scenario != Scenario::EndToEnd {
+            return Err(Failure::usage("--p99 with --acks none: no acknowledgement has a latency")
+                .hint("use 'quire bench end-to-end'"));
+        }
+        if self.kafka.is_some() && self.groups.is_some() {
+            return Err(Failure::usage("--groups needs Quire's own protocol")
+                .hint("with --kafka, --consumers share out the partitions"));
+        }
         let reads = scenario != Scenario::Produce;
         if !reads && self.consumers.is_some() {
             return Err(Failure::usage("--consumers applies to reading, and produce only writes")
@@ -299,7 +359,7 @@ impl LoadArgs {
                 "--groups and --consumers give more than {CLIENTS_MAX} consumers"
             )));
         }
-        if consumers > self.topics * self.partitions {
+        if consumers > self.topics * partitions {
             let hint = format!("use --partitions {} or fewer consumers", consumers.div_ceil(self.topics));
             return Err(Failure::usage(
                 "each partition has one consumer, and there are more consumers than partitions",
@@ -354,7 +414,20 @@ impl LoadArgs {
         Ok(())
     }
 
-    fn plan(&self, scenario: Scenario, broker: Option<String>, cell: &MatrixCell<'_>) -> Plan {
+    fn plan(
+        &self,
+        scenario: Scenario,
+        cluster: Option<&RunningCluster>,
+        values: Option<&Values>,
+        cell: &MatrixCell<'_>,
+    ) -> Plan {
+        let kafka = cluster.and_then(|cluster| match &cluster.endpoint {
+            Endpoint::Kafka(kafka) => Some(kafka),
+            Endpoint::Native(_) => None,
+        });
+        let stamps_values = self.verify || scenario == Scenario::EndToEnd;
+        let stamp_len = if stamps_values { STAMP_LEN as f64 } else { 0.0 };
+        let size_mean = values.map_or(cell.size.mean(), |values| values.len_mean() + stamp_len);
         let (cipher, cipher_name) = cell.cipher.cipher();
         let (acks, acks_name) = self.acks.acks();
         let (compression, compression_name) = self.compression.compression();
@@ -365,28 +438,34 @@ impl LoadArgs {
             None => Some(self.duration.unwrap_or(DURATION_DEFAULT)),
         };
         let warm_up = self.warm_up.unwrap_or(WARM_UP_DEFAULT);
-        let fills = (PREFILL_BYTES as f64 / cell.size.mean()).ceil() as u64;
+        let fills = (PREFILL_BYTES as f64 / size_mean).ceil() as u64;
         let prefill = match scenario {
             Scenario::Consume | Scenario::Mixed => self.prefill.or(self.count).unwrap_or(fills),
             Scenario::Produce | Scenario::EndToEnd => self.prefill.unwrap_or(0),
         };
-        let is_embedded = broker.is_none();
+        let is_embedded = cluster.is_none();
         let settings = Settings {
             scenario,
-            broker,
+            broker: cluster.map(|cluster| cluster.endpoint.address().to_owned()),
+            brokers: cluster.map(|cluster| cluster.brokers),
+            kafka: kafka.map(|kafka| if kafka.is_quire { KafkaBrokers::Quire } else { KafkaBrokers::Kafka }),
+            command_config: self.command_config.as_ref().map(|path| path.display().to_string()),
             transport: None,
             mtu: self.mtu,
             producers: self.producers,
             consumers: self.consumers(scenario),
             groups: self.groups.unwrap_or(0),
             topics: self.topics,
-            partitions: self.partitions,
+            partitions: cell.partitions,
             replicas: cell.replicas,
             topic_config: self.config.iter().cloned().collect_map(),
-            sync: cell.sync.name().to_owned(),
-            cipher: cipher_name.to_owned(),
-            record_size: cell.size.to_string(),
-            record_size_mean: cell.size.mean(),
+            sync: if kafka.is_some() { "as the broker does" } else { cell.sync.name() }.to_owned(),
+            cipher: kafka
+                .map_or(cipher_name, |kafka| if kafka.is_encrypted() { "TLS" } else { "plain text" })
+                .to_owned(),
+            record_size: if values.is_some() { size_mean.round().to_string() } else { cell.size.to_string() },
+            record_size_mean: size_mean,
+            values: self.values.as_ref().map(|path| path.display().to_string()),
             keys: self.keys,
             batch_bytes: self.batch_bytes,
             linger_ms: self.linger.as_secs_f64() * 1000.0,
@@ -394,10 +473,16 @@ impl LoadArgs {
             compression: compression_name.to_owned(),
             acks: acks_name.to_owned(),
             rate: self.rate,
+            p99_ms: self.p99.map(|limit| limit.as_secs_f64() * 1000.0),
+            store_max_bytes: self.store_max,
             duration_seconds: duration.map(|duration| duration.as_secs_f64()),
             count: if consume_once { Some(prefill) } else { self.count },
             prefill,
-            page_cache_warm_up_bytes: if is_embedded { self.page_cache_warm_up_bytes(cell) } else { 0 },
+            page_cache_warm_up_bytes: if is_embedded {
+                self.page_cache_warm_up_bytes(size_mean, cell)
+            } else {
+                0
+            },
             warm_up_seconds: warm_up.as_secs_f64(),
             verify: self.verify,
             repeat: self.repeat,
@@ -406,10 +491,12 @@ impl LoadArgs {
         let contents = ContentSettings {
             seed: self.seed,
             size: cell.size.clone(),
+            values: values.cloned(),
+            stamps_values,
             keys: self.keys,
             compression,
             batch_bytes: self.batch_bytes as usize,
-            partitions: self.partitions * self.topics.div_ceil(self.producers),
+            partitions: cell.partitions * self.topics.div_ceil(self.producers),
         };
         Plan { settings, contents, cipher, acks, linger: self.linger, duration, warm_up, prefill }
     }
@@ -418,8 +505,9 @@ impl LoadArgs {
         if scenario == Scenario::Produce { 0 } else { self.consumers.unwrap_or(1) }
     }
 
-    fn page_cache_warm_up_bytes(&self, cell: &MatrixCell<'_>) -> u64 {
-        let bytes_per_second = self.rate.map(|rate| rate * cell.size.mean() * f64::from(cell.replicas));
+    fn page_cache_warm_up_bytes(&self, size_mean: f64, cell: &MatrixCell<'_>) -> u64 {
+        let highest_rate = if self.p99.is_some() { None } else { self.rate };
+        let bytes_per_second = highest_rate.map(|rate| rate * size_mean * f64::from(cell.replicas));
         match self.no_page_cache_warm_up {
             true => 0,
             false => self.page_cache_warm_up.unwrap_or_else(|| warm_up::default_bytes(bytes_per_second)),
@@ -432,21 +520,8 @@ struct MatrixCell<'a> {
     sync: SyncArg,
     cipher: CipherArg,
     replicas: u32,
+    partitions: u32,
     size: &'a RecordSize,
-}
-
-impl Plan {
-    /// Returns the limit of a producer's measured phase, which starts at `start_ns` and has no fixed rate.
-    pub fn unthrottled_limit(&self, producer: u32, start_ns: u64) -> PhaseLimit {
-        match (self.duration, self.settings.count) {
-            (Some(duration), _) => PhaseLimit::Until(start_ns + super::measure::nanos(duration)),
-            (None, count) => PhaseLimit::Records(super::load::produce::records_for_producer(
-                count.expect("a time or a count ends every part"),
-                self.settings.producers,
-                producer,
-            )),
-        }
-    }
 }
 
 fn parse_rate(text: &str) -> Result<f64, String> {

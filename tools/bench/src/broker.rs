@@ -8,11 +8,11 @@ use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use clap::Args;
-use quire_client::{Profile, Transport};
+use quire_client::{Client, NewTopic, Profile, Transport};
 use quire_command::failure::{Failure, describe_io};
 use quire_command::flags::path_parser;
 use quire_command::local;
@@ -23,8 +23,16 @@ use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, ChildStdin, Command};
 use tokio::time::timeout;
 
+use super::kafka::KafkaCluster;
+use super::machine;
 use super::probe::{BrokerProbe, Probe};
 
+/// The client id of the benchmark's native connections.
+pub const CLIENT_NAME: &str = "quire bench";
+/// Where the data goes if the temporary folder is in memory. Linux keeps this folder on a disk.
+const DISK_FOLDER: &str = "/var/tmp";
+/// Kafka's own default is one replica, but hardly any cluster in production uses it.
+const KAFKA_REPLICAS_DEFAULT: u32 = 3;
 /// How long a child may take to exit before it is killed.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -53,21 +61,51 @@ pub struct ReadyMessage {
     pub key: String,
 }
 
-/// Creates a data directory that is removed on drop, by default in the system's temporary folder.
+/// Creates a data directory that is removed on drop, by default in the system's temporary folder, if that is on a disk.
 ///
 /// # Errors
 /// If the parent folder is not writable.
 pub fn temporary_folder(within: Option<&Path>) -> Result<tempfile::TempDir, Failure> {
-    let Some(within) = within else { return local::temporary_folder() };
+    let is_in_memory =
+        |folder: &Path| machine::file_system_of(folder).is_some_and(|kind| machine::is_in_memory(&kind));
+    let Some(within) = within else {
+        if is_in_memory(&std::env::temp_dir())
+            && let Ok(folder) =
+                quire_command::private::temporary_folder(Path::new(DISK_FOLDER), "quire-bench-")
+        {
+            return Ok(folder);
+        }
+        return local::temporary_folder();
+    };
     let folder = quire_command::private::temporary_folder(within, "quire-bench-");
     folder.map_err(|error| Failure::file(within, &error).hint("choose another with --data DIR"))
+}
+
+/// How clients reach the brokers.
+#[derive(Debug, Clone)]
+pub enum Endpoint {
+    /// Over Quire's own protocol.
+    Native(Box<Profile>),
+    /// Over Kafka's protocol.
+    Kafka(Arc<KafkaCluster>),
+}
+
+/// A cluster that ran before the benchmark.
+#[derive(Debug)]
+pub struct RunningCluster {
+    /// How clients reach it.
+    pub endpoint: Endpoint,
+    /// The number of its brokers.
+    pub brokers: u32,
+    /// The replicas that its topics usually have.
+    pub replicas: u32,
 }
 
 /// The brokers under load.
 #[derive(Debug)]
 pub struct Target {
-    /// The profile that clients connect with.
-    pub profile: Profile,
+    /// How clients reach them.
+    pub endpoint: Endpoint,
     /// Reads the brokers' resource usage.
     pub probe: Probe,
     /// The brokers' data folder, if known.
@@ -91,21 +129,77 @@ struct RunningChild {
     _stdin: ChildStdin,
 }
 
-impl Target {
-    /// Targets brokers that are already running.
-    pub fn existing(profile: Profile, probe: Probe) -> Target {
-        Target { profile, probe, data: None, own: None, transports: Mutex::default() }
-    }
-
-    /// Starts `brokers` brokers, with their data in a temporary folder under `data` or the system default.
-    pub async fn start(data: Option<&Path>, brokers: u32) -> Result<Target, Failure> {
-        match brokers {
-            1 => Target::start_child(data).await,
-            _ => Target::start_cluster(data, brokers).await,
+impl Endpoint {
+    /// Returns the addresses at which clients first connect.
+    pub fn address(&self) -> &str {
+        match self {
+            Endpoint::Native(profile) => profile.address(),
+            Endpoint::Kafka(cluster) => &cluster.bootstrap,
         }
     }
 
-    async fn start_cluster(data: Option<&Path>, brokers: u32) -> Result<Target, Failure> {
+    /// Returns the transport that a flag, a variable or the profile insists on.
+    pub fn required_transport(&self) -> Option<Transport> {
+        match self {
+            Endpoint::Native(profile) => profile.required_transport(),
+            Endpoint::Kafka(_) => None,
+        }
+    }
+}
+
+impl RunningCluster {
+    /// Asks a Quire cluster for its brokers, and for the replicas that a new topic would get.
+    ///
+    /// # Errors
+    /// If the cluster cannot be reached, or would refuse the benchmark's topics.
+    pub async fn native(profile: Profile) -> Result<RunningCluster, Failure> {
+        let client =
+            Client::connect_configured(profile.clone(), quire_client::ClientConfig::default()).await?;
+        let admin = client.admin();
+        let probe = NewTopic::new("quire-bench-defaults").validate_only(true);
+        let answers = tokio::try_join!(admin.describe_cluster(), admin.create_topic(probe));
+        client.close().await;
+
+        let (cluster, topic) = answers?;
+        let endpoint = Endpoint::Native(Box::new(profile));
+        Ok(RunningCluster { endpoint, brokers: cluster.brokers.len() as u32, replicas: topic.replicas })
+    }
+}
+
+impl From<KafkaCluster> for RunningCluster {
+    fn from(cluster: KafkaCluster) -> RunningCluster {
+        let brokers = cluster.brokers;
+        RunningCluster {
+            endpoint: Endpoint::Kafka(Arc::new(cluster)),
+            brokers,
+            replicas: brokers.min(KAFKA_REPLICAS_DEFAULT),
+        }
+    }
+}
+
+impl Target {
+    /// Targets brokers that are already running.
+    pub fn existing(endpoint: Endpoint, probe: Probe) -> Target {
+        Target { endpoint, probe, data: None, own: None, transports: Mutex::default() }
+    }
+
+    /// Starts `brokers` brokers, with their data in a temporary folder under `data` or the system default.
+    pub async fn start(
+        data: Option<&Path>,
+        brokers: u32,
+        transport: Option<Transport>,
+    ) -> Result<Target, Failure> {
+        match brokers {
+            1 => Target::start_child(data, transport).await,
+            _ => Target::start_cluster(data, brokers, transport).await,
+        }
+    }
+
+    async fn start_cluster(
+        data: Option<&Path>,
+        brokers: u32,
+        transport: Option<Transport>,
+    ) -> Result<Target, Failure> {
         let binary = std::env::current_exe().map_err(|error| spawn_failure(&error))?;
         let folder = temporary_folder(data)?;
         let failed = |error: ClusterError| {
@@ -117,14 +211,14 @@ impl Target {
         let probe =
             |node: &Node| BrokerProbe { process: node.pid(), admin: node.admin().to_string().parse().ok() };
         let probe = Probe::new(cluster.nodes().iter().map(probe).collect());
-        let profile = cluster.profile().map_err(failed)?;
+        let endpoint = Endpoint::Native(Box::new(cluster.profile().map_err(failed)?.transport(transport)));
         tracing::info!(brokers, data = %folder.path().display(), "cluster started");
         let data = Some(folder.path().to_owned());
         let own = Some(OwnedBrokers::Cluster(cluster, folder));
-        Ok(Target { data, own, ..Target::existing(profile, probe) })
+        Ok(Target { data, own, ..Target::existing(endpoint, probe) })
     }
 
-    async fn start_child(data: Option<&Path>) -> Result<Target, Failure> {
+    async fn start_child(data: Option<&Path>, transport: Option<Transport>) -> Result<Target, Failure> {
         let mut process = spawn(data).map_err(|error| spawn_failure(&error))?;
         let stdin = process.stdin.take().expect("it is piped");
         let mut stdout = BufReader::new(process.stdout.take().expect("it is piped"));
@@ -141,8 +235,9 @@ impl Target {
         let profile = Profile::new(ready.address)
             .authority_pem(ready.authority)
             .identity_pem(ready.certificate, ready.key);
+        let endpoint = Endpoint::Native(Box::new(profile.transport(transport)));
         let own = Some(OwnedBrokers::Child(RunningChild { process, _stdin: stdin }));
-        Ok(Target { data: Some(ready.data), own, ..Target::existing(profile, Probe::new(vec![probe])) })
+        Ok(Target { data: Some(ready.data), own, ..Target::existing(endpoint, Probe::new(vec![probe])) })
     }
 
     /// Records the transport with which a producer or a consumer has connected.

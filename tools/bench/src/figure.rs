@@ -2,6 +2,7 @@
 
 use super::quantity;
 use super::report::{Latency, LatencyKind, Report, Run, Spread};
+use super::setting::{self, Row};
 use super::summary;
 
 /// Fewest repetitions for a comparison. With three each, the ranges of two equal systems are disjoint by
@@ -94,7 +95,8 @@ impl Figure {
 
     /// Returns the values of all repetitions of a report; `None` if any repetition lacks one.
     pub fn values_in(&self, report: &Report) -> Option<FigureValues> {
-        FigureValues::new(report.runs.iter().map(self.of_run).collect::<Option<Vec<f64>>>()?)
+        let values = FigureValues::new(report.runs.iter().map(self.of_run).collect::<Option<Vec<f64>>>()?)?;
+        Some(FigureValues { load: setting::load_rows(report), ..values })
     }
 
     /// Compares `b` with the baseline `a`.
@@ -104,6 +106,9 @@ impl Figure {
 
     fn significance(&self, a: &FigureValues, b: &FigureValues) -> Significance {
         let is_apart = a.spread.max < b.spread.min || b.spread.max < a.spread.min;
+        if a.load != b.load {
+            return Significance::OtherLoad;
+        }
         if a.values.len().min(b.values.len()) < REPETITIONS_MIN {
             return Significance::TooFew;
         }
@@ -122,11 +127,13 @@ pub struct FigureValues {
     pub values: Vec<f64>,
     /// The median and range of the values.
     pub spread: Spread,
+    /// The load under which they were measured.
+    load: Vec<Row>,
 }
 
 impl FigureValues {
     fn new(values: Vec<f64>) -> Option<FigureValues> {
-        Some(FigureValues { spread: summary::spread(&values)?, values })
+        Some(FigureValues { spread: summary::spread(&values)?, values, load: Vec::new() })
     }
 }
 
@@ -147,6 +154,7 @@ impl Comparison {
             Significance::Better | Significance::Worse => ratio,
             Significance::WithinSpread => format!("≈ {ratio}"),
             Significance::TooFew => format!("{ratio} ?"),
+            Significance::OtherLoad => format!("({ratio})"),
         }
     }
 }
@@ -162,6 +170,8 @@ pub enum Significance {
     WithinSpread,
     /// A report has fewer than [`REPETITIONS_MIN`] repetitions.
     TooFew,
+    /// The reports had different loads, so neither is better.
+    OtherLoad,
 }
 
 impl Significance {
@@ -172,6 +182,7 @@ impl Significance {
             Significance::Worse => "worse",
             Significance::WithinSpread => "within spread",
             Significance::TooFew => "too few runs",
+            Significance::OtherLoad => "other load",
         }
     }
 
@@ -182,6 +193,7 @@ impl Significance {
             Significance::Worse => "worse",
             Significance::WithinSpread => "within_spread",
             Significance::TooFew => "too_few_repetitions",
+            Significance::OtherLoad => "other_load",
         }
     }
 }

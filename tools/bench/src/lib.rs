@@ -12,6 +12,7 @@ pub mod broker;
 pub mod compare;
 pub mod figure;
 pub mod html;
+pub mod kafka;
 pub mod load;
 pub mod machine;
 pub mod measure;
@@ -24,14 +25,20 @@ pub mod process;
 pub mod progress;
 pub mod quantity;
 pub mod remark;
+pub mod repetitions;
 pub mod report;
 pub mod run;
+pub mod search;
 pub mod setting;
 pub mod size;
+pub mod space;
 pub mod summary;
 pub mod table;
 pub mod timeline;
 pub mod title;
+mod topics;
+pub mod values;
+pub mod verdict;
 pub mod verify;
 pub mod warm_up;
 
@@ -43,7 +50,7 @@ use std::sync::Arc;
 
 use clap::Subcommand;
 use futures_util::future::LocalBoxFuture;
-use quire_client::{Profile, Transport};
+use quire_client::Transport;
 use quire_command::choice::ClusterChoice;
 use quire_command::connect;
 use quire_command::failure::{Exit, Failure};
@@ -52,14 +59,14 @@ use quire_command::signals::StopSignals;
 use quire_command::time;
 
 use args::{LoadArgs, Plan};
-use broker::{ServeArgs, Target};
+use broker::{Endpoint, RunningCluster, ServeArgs, Target};
+use kafka::KafkaCluster;
 use load::layout::Topics;
 use measure::Clock;
 use payload::RecordContents;
 use probe::{AdminUrl, BrokerProbe, Probe};
-use progress::{ProgressLine, RunLength};
 use report::{FORMAT_VERSION, Network, Report, Scenario, Settings};
-use run::{Bench, PreparedTopics};
+use run::Bench;
 use warm_up::HoldArgs;
 
 const EXAMPLES: &str = "\
@@ -77,12 +84,18 @@ Examples:
   quire bench produce --replicas 3
   # many topics and keyed producers, read by two groups
   quire bench end-to-end --topics 100 --producers 16 --keys 10000 --groups 2 --consumers 4 --rate 5000
+  # the highest rate of a running cluster at a p99 of 20 ms
+  quire bench end-to-end --cluster --p99 20ms
+  # does it carry this load, with these values?
+  quire bench end-to-end --cluster --p99 20ms --rate 30000 --values orders.ndjson --compression lz4
+  # the same search over Kafka's protocol
+  quire bench end-to-end --kafka localhost:9092 --command-config client.properties --p99 20ms
   # with packets of Ethernet's size (Linux)
   quire bench produce --mtu 1500
   quire bench produce --matrix --sync always,interval --record-size 100,64KiB
 
 It starts a broker of its own, or with --replicas as many, keeps their data in a temporary folder, and removes it all
-at the end; --cluster loads brokers that run.";
+at the end; --cluster and --kafka load brokers that run. It exits with 1 if a record fails, or if the rate or the p99 is missed.";
 
 /// Measure throughput and latency.
 #[derive(Debug, Subcommand)]
@@ -126,14 +139,14 @@ pub async fn run(choice: &ClusterChoice, command: &BenchCommand, serve: ServeFn)
         BenchCommand::Serve(args) => return serve(args).await,
         BenchCommand::Hold(args) => return warm_up::hold_memory(args).await,
     };
-    let profile = cluster_profile(choice, args)?;
-    let address = profile.as_ref().map(|profile| profile.address().to_owned());
-    let plans = args.plans(scenario, address)?;
+    let explain = |failure| if args.cluster { connect::with_profile_hint(choice, failure) } else { failure };
+    let cluster = running_cluster(choice, args).await.map_err(explain)?;
+    let plans = args.plans(scenario, cluster.as_ref())?;
     if let Some(mtu) = args.mtu {
         namespace::enter(mtu)?;
     }
     let mut stop = StopSignals::listen_with_hangup()?;
-    let mut session = Session::new(args, profile, choice.transport());
+    let mut session = Session::new(args, cluster.map(|cluster| cluster.endpoint), choice.transport());
     let outcome = tokio::select! {
         outcome = session.run(&plans) => outcome.map(|()| Exit::Done),
         () = stop.stop() => Ok(Exit::Interrupted),
@@ -150,25 +163,35 @@ pub async fn run(choice: &ClusterChoice, command: &BenchCommand, serve: ServeFn)
             "this binary is not optimized, so its figures are too low: use 'cargo install' or 'cargo run --release -p quire'",
         );
     }
-    let explain = |failure| if args.cluster { connect::with_profile_hint(choice, failure) } else { failure };
     match outcome.map_err(explain)? {
         Exit::Done => shown.map(|()| session.exit_code()),
         interrupted => Ok(interrupted),
     }
 }
 
-/// Returns the profile of the running cluster to load, if `--cluster` is given.
-fn cluster_profile(choice: &ClusterChoice, args: &LoadArgs) -> Result<Option<Profile>, Failure> {
-    if args.cluster && args.mtu.is_some() {
-        return Err(Failure::usage("--mtu cannot be used with --cluster: running brokers are unreachable from the network namespace")
-            .hint("leave out --mtu to measure the network to the cluster, or --cluster to start brokers in the namespace"));
+/// Connects to the running cluster to load, if `--cluster` or `--kafka` is given.
+async fn running_cluster(choice: &ClusterChoice, args: &LoadArgs) -> Result<Option<RunningCluster>, Failure> {
+    if (args.cluster || args.kafka.is_some()) && args.mtu.is_some() {
+        return Err(Failure::usage("--mtu cannot be used with running brokers: they are unreachable from the network namespace")
+            .hint("leave out --mtu to measure the network to the cluster, or --cluster and --kafka to start brokers in the namespace"));
     }
     if args.cluster {
-        return Ok(Some(choice.load()?));
+        return RunningCluster::native(choice.load()?).await.map(Some);
     }
-    let Some(flag) = choice.flag() else { return Ok(None) };
-    Err(Failure::usage(format!("{flag} names a running broker, and the benchmark starts one of its own"))
-        .hint("to load the running one, add --cluster"))
+    match (choice.flag(), &args.kafka) {
+        (None, None) => Ok(None),
+        (None, Some(bootstrap)) => {
+            Ok(Some(KafkaCluster::connect(bootstrap, args.command_config.as_deref()).await?.into()))
+        }
+        (Some(flag), Some(_)) => {
+            Err(Failure::usage(format!("{flag} is for Quire's own protocol, and not for --kafka"))
+                .hint("give the settings of TLS and SASL with --command-config FILE"))
+        }
+        (Some(flag), None) => Err(Failure::usage(format!(
+            "{flag} names a running broker, and the benchmark starts one of its own"
+        ))
+        .hint("to load the running one, add --cluster")),
+    }
 }
 
 /// A combination of a matrix that could not be measured.
@@ -183,7 +206,8 @@ pub struct FailedCombination {
 /// A running benchmark: the results so far, and the brokers and topic to clean up however it ends.
 struct Session<'a> {
     args: &'a LoadArgs,
-    profile: Option<Profile>,
+    /// The running cluster, unless the benchmark starts its own brokers.
+    endpoint: Option<Endpoint>,
     /// The only transport to use with the benchmark's own brokers.
     transport: Option<Transport>,
     target: Option<Target>,
@@ -193,10 +217,10 @@ struct Session<'a> {
 }
 
 impl<'a> Session<'a> {
-    fn new(args: &'a LoadArgs, profile: Option<Profile>, transport: Option<Transport>) -> Session<'a> {
+    fn new(args: &'a LoadArgs, endpoint: Option<Endpoint>, transport: Option<Transport>) -> Session<'a> {
         let reports = Vec::new();
         let missing = Vec::new();
-        Session { args, profile, transport, target: None, topics: None, reports, missing }
+        Session { args, endpoint, transport, target: None, topics: None, reports, missing }
     }
 
     /// Runs every plan. In a matrix, a failed plan stops the others only if its error would affect them too.
@@ -221,6 +245,11 @@ impl<'a> Session<'a> {
     fn add_report(&mut self, report: Report) -> Result<(), Failure> {
         if self.args.json {
             output::print_json(&report)?;
+            let failures = report.summary.faults.iter().map(|fault| format!("failed: {fault}"));
+            verdict::describe_search(&report)
+                .into_iter()
+                .chain(failures)
+                .for_each(|line| output::note(&line));
         } else if !self.args.matrix {
             let palette = Palette::stdout();
             // On a terminal, the title was already printed above the repetitions.
@@ -249,41 +278,45 @@ impl<'a> Session<'a> {
         Ok(())
     }
 
-    /// The benchmark fails if a record failed, verification found a fault, or a combination was not measured.
+    /// The benchmark fails if a report has a fault, or a combination was not measured.
     fn exit_code(&self) -> Exit {
-        let is_fine = |report: &Report| report.summary.failed == 0 && report.summary.is_clean != Some(false);
-        let is_done = self.missing.is_empty() && self.reports.iter().all(is_fine);
+        let is_done =
+            self.missing.is_empty() && self.reports.iter().all(|report| report.summary.faults.is_empty());
         if is_done { Exit::Done } else { Exit::Failed }
     }
 
     /// Runs one plan, on brokers started for it or on the running cluster.
     async fn run_plan(&mut self, plan: &Plan) -> Result<Report, Failure> {
-        let target = match &self.profile {
-            Some(profile) => {
+        let target = match &self.endpoint {
+            Some(endpoint) => {
                 let probe = |admin: &AdminUrl| BrokerProbe { process: None, admin: Some(admin.clone()) };
                 let mut brokers: Vec<_> = self.args.admin.iter().map(probe).collect();
                 brokers.resize_with(brokers.len().max(1), BrokerProbe::default);
-                Target::existing(profile.clone(), Probe::new(brokers))
+                Target::existing(endpoint.clone(), Probe::new(brokers))
             }
-            None => {
-                let mut target = Target::start(self.args.data.as_deref(), plan.settings.replicas).await?;
-                target.profile = target.profile.transport(self.transport);
-                target
-            }
+            None => Target::start(self.args.data.as_deref(), plan.settings.replicas, self.transport).await?,
         };
         let target = self.target.insert(target);
-        let is_loopback = network::is_loopback(target.profile.address()).await;
+        let is_loopback = network::is_loopback(target.endpoint.address()).await;
         let mtu = is_loopback.then(network::loopback_mtu).flatten();
-        let transport = target.profile.required_transport().map(|transport| transport.name().to_owned());
+        let transport = target.endpoint.required_transport().map(|transport| transport.name().to_owned());
         let settings = Settings { transport, ..plan.settings.clone() };
-        let title = title::format_title(&settings);
+        let machine = machine::describe(target.data.as_deref(), is_loopback);
+        let title = title::format_title(&settings)
+            + if machine.has_data_in_memory() { ", data in memory" } else { "" };
         output::note(&Palette::stderr().bold(&title));
         let contents = Arc::new(RecordContents::new(&plan.contents));
         let bench = Bench { plan, target, contents, clock: Clock::start() };
         let started_at = time::now().0;
-        let machine = machine::describe(target.data.as_deref(), is_loopback);
-        let runs = run_repetitions(&bench, &mut self.topics).await?;
-        Ok(Report {
+        let (search, runs) = match settings.p99_ms {
+            Some(limit_ms) => {
+                let (search, runs) = search::run(&bench, limit_ms * 1e3, &machine, &mut self.topics).await?;
+                (Some(search), runs)
+            }
+            None => (None, repetitions::run_repetitions(&bench, &mut self.topics, |_| false).await?),
+        };
+
+        let mut report = Report {
             format: FORMAT_VERSION,
             version: env!("CARGO_PKG_VERSION").to_owned(),
             started_at,
@@ -293,7 +326,10 @@ impl<'a> Session<'a> {
             network: Some(Network { transports: bench.target.transports_used(), is_loopback, mtu }),
             summary: summary::summarize(&runs),
             runs,
-        })
+            search,
+        };
+        report.summary.faults = verdict::faults(&report);
+        Ok(report)
     }
 
     /// Stops the benchmark's own brokers, or purges its topics from the running cluster. If a signal cancels it, a second call finishes.
@@ -320,51 +356,6 @@ impl<'a> Session<'a> {
     }
 }
 
-/// Runs every repetition, each on new topics unless it only consumes. `topics` tracks them for cleanup.
-async fn run_repetitions(
-    bench: &Bench<'_>,
-    topics: &mut Option<Topics>,
-) -> Result<Vec<report::Run>, Failure> {
-    let settings = &bench.plan.settings;
-    let mut runs = Vec::with_capacity(settings.repeat as usize);
-    let mut prepared: Option<PreparedTopics> = None;
-    for number in 1..=settings.repeat as usize {
-        let line = ProgressLine::new(&format!("{number:>3}/{}", settings.repeat), progress_goal(bench.plan));
-        let _memory = match settings.page_cache_warm_up_bytes {
-            0 => None,
-            bytes => {
-                line.set_status(&format!("making {} of memory ready", output::bytes(bytes)));
-                Some(warm_up::prefault_memory(bytes).await?)
-            }
-        };
-        let mut current = match prepared.take() {
-            Some(prepared) => prepared,
-            None => {
-                let names = bench.topics(&format!("quire-bench-{:x}-{number}", time::now().0));
-                bench.prepare(names, topics, &line).await?
-            }
-        };
-        let run = bench.run_repetition(&mut current, &line).await?;
-        drop(line);
-        output::note(&table::format_repetition(number, settings.repeat, &run));
-        runs.push(run);
-        if settings.scenario == Scenario::Consume && number < settings.repeat as usize {
-            prepared = Some(current);
-        } else {
-            bench.tear_down(current).await;
-            *topics = None;
-        }
-    }
-    Ok(runs)
-}
-
-fn progress_goal(plan: &Plan) -> RunLength {
-    match plan.duration {
-        Some(duration) => RunLength::Time(duration),
-        None => RunLength::Records(plan.settings.count.unwrap_or(0)),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -374,6 +365,7 @@ mod tests {
         let report = |failed, is_clean| {
             let mut report = sample::report("t", &[1.0]);
             (report.summary.failed, report.summary.is_clean) = (failed, is_clean);
+            report.summary.faults = verdict::faults(&report);
             report
         };
         let BenchCommand::Produce(args) = sample::parse("quire bench produce") else { panic!("not produce") };

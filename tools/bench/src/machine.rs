@@ -17,12 +17,19 @@ pub fn describe(data: Option<&Path>, is_shared: bool) -> Machine {
         cores: available_parallelism().map_or(1, |cores| cores.get() as u32),
         memory_bytes: Cgroup::lowest_limit_bytes().map_or(installed, |limit| limit.min(installed)),
         os: operating_system(),
-        file_system: data.and_then(|data| {
-            let data = data.canonicalize().ok()?;
-            file_system(&read("/proc/self/mountinfo"), &data)
-        }),
+        file_system: data.and_then(file_system_of),
         is_shared,
     }
+}
+
+/// Returns the type of the file system that holds `path`, such as `ext4`, if the system reports it.
+pub fn file_system_of(path: &Path) -> Option<String> {
+    file_system(&fs::read_to_string("/proc/self/mountinfo").ok()?, &path.canonicalize().ok()?)
+}
+
+/// Returns whether a file system of this type has no disk.
+pub fn is_in_memory(file_system: &str) -> bool {
+    matches!(file_system, "tmpfs" | "ramfs")
 }
 
 /// Returns the memory available without swapping or exceeding a cgroup's limit (bytes).

@@ -6,6 +6,8 @@
 //! All fields are little-endian. Size, key and slot (a block of random bytes) derive from seed, producer and sequence, so every
 //! byte can be verified without storing records. Buffers are reused once the producer releases them, so generating a record
 //! costs only the write of its stamp.
+//!
+//! Values from a user's file take the place of the random bytes. They follow a stamp only if a consumer needs one.
 
 use std::sync::Arc;
 
@@ -14,6 +16,7 @@ use quire_client::{Compression, Record};
 use quire_command::random::{hash, incompressible};
 
 use super::size::RecordSize;
+use super::values::Values;
 
 /// Length of the prefix that identifies a value's producer and sequence. Shorter values have none.
 pub const STAMP_LEN: usize = 24;
@@ -81,6 +84,10 @@ pub struct ContentSettings {
     pub seed: u64,
     /// The distribution of value sizes.
     pub size: RecordSize,
+    /// The user's values, which replace random ones of that size.
+    pub values: Option<Values>,
+    /// Whether the user's values get a stamp.
+    pub stamps_values: bool,
     /// Distinct keys; 0 for records without a key.
     pub keys: u64,
     /// The batch compression. With compression, no bytes may repeat within a batch.
@@ -96,6 +103,8 @@ pub struct ContentSettings {
 pub struct RecordContents {
     seed: u64,
     size: RecordSize,
+    values: Option<Values>,
+    stamps_values: bool,
     keys: Vec<Bytes>,
     /// The slots, concatenated. Each is a block of random bytes as long as the largest value.
     slots: Vec<u8>,
@@ -113,10 +122,13 @@ impl RecordContents {
                 (2 * settings.batch_bytes * settings.partitions as usize).clamp(SLOTS_BYTES, SLOTS_BYTES_MAX)
             }
         };
-        let slot_count = (wanted / slot_bytes).clamp(SLOTS_MIN, SLOTS_MAX);
+        let slot_count =
+            if settings.values.is_some() { 0 } else { (wanted / slot_bytes).clamp(SLOTS_MIN, SLOTS_MAX) };
         RecordContents {
             seed: settings.seed,
             size: settings.size.clone(),
+            values: settings.values.clone(),
+            stamps_values: settings.stamps_values,
             keys: (0..settings.keys).map(|key| Bytes::from(format!("key-{key:08}"))).collect(),
             slots: incompressible(slot_count * slot_bytes, settings.seed),
             slot_bytes,
@@ -137,6 +149,16 @@ impl RecordContents {
         }
     }
 
+    /// Returns the length of the longest value (bytes).
+    pub fn value_len_max(&self) -> usize {
+        self.values.as_ref().map_or(self.size.max(), |values| STAMP_LEN + values.len_max())
+    }
+
+    /// Returns the user's value for a record. Each producer reads the file in order, from a line of its own.
+    fn users_value(&self, producer: u32, sequence: u64) -> Option<&Bytes> {
+        Some(self.values.as_ref()?.get((hash(self.seed, producer.into()) >> 32) + sequence))
+    }
+
     /// Returns a record's key.
     pub fn key(&self, producer: u32, sequence: u64) -> Option<&Bytes> {
         if self.keys.is_empty() {
@@ -149,9 +171,15 @@ impl RecordContents {
     /// Returns whether key and value are exactly those that the stamp implies.
     pub fn is_intact(&self, stamp: RecordStamp, key: Option<&[u8]>, value: &[u8]) -> bool {
         let RecordStamp { producer, sequence, .. } = stamp;
-        value.len() == self.value_len(producer, sequence)
-            && key == self.key(producer, sequence).map(|key| &**key)
-            && value[STAMP_LEN..] == self.slot(self.slot_of(producer, sequence))[STAMP_LEN..value.len()]
+        let is_value_intact = match self.users_value(producer, sequence) {
+            Some(expected) => value[STAMP_LEN..] == **expected,
+            None => {
+                value.len() == self.value_len(producer, sequence)
+                    && value[STAMP_LEN..]
+                        == self.slot(self.slot_of(producer, sequence))[STAMP_LEN..value.len()]
+            }
+        };
+        is_value_intact && key == self.key(producer, sequence).map(|key| &**key)
     }
 
     /// Returns which block of random bytes fills a record; producers start at different blocks.
@@ -182,11 +210,17 @@ impl RecordGenerator {
     /// Returns the record for `stamp`, and the size of its key and value in bytes.
     pub fn generate(&mut self, stamp: RecordStamp) -> (Record, u64) {
         let RecordStamp { producer, sequence, .. } = stamp;
-        let slot = self.contents.slot_of(producer, sequence);
-        let length = self.contents.value_len(producer, sequence);
-        let value = self.stamped_value(slot, length, stamp);
+        let value = match self.contents.users_value(producer, sequence) {
+            Some(value) if self.contents.stamps_values => [&stamp.encode(), &value[..]].concat().into(),
+            Some(value) => value.clone(),
+            None => self.stamped_value(
+                self.contents.slot_of(producer, sequence),
+                self.contents.value_len(producer, sequence),
+                stamp,
+            ),
+        };
         let key = self.contents.key(producer, sequence).cloned();
-        let bytes = length + key.as_ref().map_or(0, Bytes::len);
+        let bytes = value.len() + key.as_ref().map_or(0, Bytes::len);
         (Record { key, value: Some(value), ..Record::default() }, bytes as u64)
     }
 
@@ -220,11 +254,37 @@ mod tests {
         ContentSettings {
             seed: 3,
             size: size.parse().expect(size),
+            values: None,
+            stamps_values: false,
             keys,
             compression: Compression::None,
             batch_bytes: 256 * 1024,
             partitions: 1,
         }
+    }
+
+    #[test]
+    fn a_users_values_are_sent_as_they_are_unless_they_need_a_stamp() {
+        let values = Values::parse("a\nb\n".to_owned()).ok();
+        let generate = |stamps_values| {
+            let settings = ContentSettings { values: values.clone(), stamps_values, ..test_settings("1", 0) };
+            let contents = Arc::new(RecordContents::new(&settings));
+            let mut generator = RecordGenerator::new(Arc::clone(&contents));
+            (
+                contents,
+                [0, 1].map(|sequence| generator.generate(test_stamp(sequence)).0.value.expect("it has one")),
+            )
+        };
+        let (_, mut plain) = generate(false);
+        plain.sort();
+        assert_eq!(plain, ["a", "b"]);
+
+        let (contents, [first, second]) = generate(true);
+        assert_eq!(RecordStamp::decode(&first), Some(test_stamp(0)));
+        assert!(
+            contents.is_intact(test_stamp(0), None, &first)
+                && !contents.is_intact(test_stamp(0), None, &second)
+        );
     }
 
     fn test_stamp(sequence: u64) -> RecordStamp {

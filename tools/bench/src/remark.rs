@@ -3,11 +3,9 @@
 use quire_protocol::limits;
 
 use super::figure::{latency_of, median_run};
-use super::quantity;
-use super::report::{LatencyKind, Report, Run, Scenario, Settings};
+use super::report::{KafkaBrokers, LatencyKind, Report, Run, Scenario, Settings};
+use super::{quantity, verdict};
 
-/// A run below this fraction of its target rate has fallen behind its schedule.
-const RATE_SHARE_MIN: f64 = 0.98;
 /// Shortest run whose two halves are compared (seconds).
 const STEADINESS_SECONDS_MIN: usize = 4;
 /// Throughput is unsteady if one half of a run reaches less than this fraction of the other.
@@ -18,9 +16,14 @@ const NETWORK_MTU_MAX: u32 = 9216;
 /// Returns the warnings for these reports, one sentence each.
 pub fn warnings_for(reports: &[Report]) -> Vec<String> {
     let warnings = [
+        memory_warning(reports),
+        kafka_sync_warning(reports),
+        quota_warning(reports),
+        space_warning(reports),
         loopback_warning(reports),
         acks_none_warning(reports),
         missed_rate_warning(reports),
+        client_warning(reports),
         unsteady_rate_warning(reports),
         queueing_warning(reports),
         backlog_warning(reports),
@@ -30,12 +33,61 @@ pub fn warnings_for(reports: &[Report]) -> Vec<String> {
 
 /// Returns whether any repetition missed the target rate.
 pub fn missed_target_rate(report: &Report) -> bool {
-    report.settings.rate.is_some_and(|rate| lowest_rate(report) < rate * RATE_SHARE_MIN)
+    report.settings.rate.is_some_and(|rate| !report.runs.iter().all(|run| verdict::has_carried(run, rate)))
 }
 
 /// Whether latencies include queueing in the producer, because only its memory limits the records in flight.
 pub fn includes_queueing(settings: &Settings) -> bool {
-    settings.scenario != Scenario::Consume && settings.rate.is_none() && settings.in_flight.is_none()
+    settings.scenario != Scenario::Consume
+        && settings.rate.is_none()
+        && settings.p99_ms.is_none()
+        && settings.in_flight.is_none()
+}
+
+fn memory_warning(reports: &[Report]) -> Option<String> {
+    let warning = "the data was in memory, where a sync does nothing, so no disk was measured: choose a disk with --data DIR";
+    reports.iter().any(|report| report.machine.has_data_in_memory()).then(|| warning.to_owned())
+}
+
+fn kafka_sync_warning(reports: &[Report]) -> Option<String> {
+    let is_unsynced = |settings: &Settings| {
+        settings.kafka == Some(KafkaBrokers::Kafka)
+            && settings.topic_config.get("flush.messages").is_none_or(|count| count != "1")
+    };
+    let warning = "Kafka does not sync by default: it acknowledges records that are only in memory, and Quire waits for the disk; \
+                   --config flush.messages=1 makes Kafka sync too";
+    reports.iter().any(|report| is_unsynced(&report.settings)).then(|| warning.to_owned())
+}
+
+fn quota_warning(reports: &[Report]) -> Option<String> {
+    let quota = reports.iter().flat_map(|report| &report.runs).find_map(|run| run.throttled_by.as_deref())?;
+    Some(format!("{quota}, so the figures show the quota and not the cluster"))
+}
+
+fn space_warning(reports: &[Report]) -> Option<String> {
+    let shortest = reports
+        .iter()
+        .flat_map(|report| &report.runs)
+        .filter(|run| run.is_cut_short)
+        .map(|run| run.seconds)
+        .reduce(f64::min)?;
+    Some(format!(
+        "a repetition ended after {shortest:.1} s, because it had written as much as it may: --store-max SIZE allows more"
+    ))
+}
+
+/// A search has its own sentence about this.
+fn client_warning(reports: &[Report]) -> Option<String> {
+    let mut late = reports.iter().filter(|report| report.search.is_none() && missed_target_rate(report));
+    let is_busy = |report: &Report| {
+        report.runs.iter().any(|run| {
+            verdict::is_client_limit(run.client.cpu_seconds / run.seconds, &report.settings, &report.machine)
+        })
+    };
+    late.any(is_busy).then(|| {
+        "the benchmark itself was busy, and may have been the limit: use more cores and --producers"
+            .to_owned()
+    })
 }
 
 fn loopback_warning(reports: &[Report]) -> Option<String> {

@@ -31,6 +31,50 @@ pub struct Report {
     pub runs: Vec<Run>,
     /// Medians and ranges over all repetitions.
     pub summary: Summary,
+    /// The result of `--p99`. [`Report::runs`] then has the repetitions at the requested rate, or else at the highest one.
+    pub search: Option<Search>,
+}
+
+/// The search for the highest rate that keeps a limit on the p99.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Search {
+    /// Records per second without a schedule, where the search starts.
+    pub flat_out_rate: f64,
+    /// The highest rate that kept the limit, to within a tenth; `None` if none did.
+    pub highest_rate: Option<f64>,
+    /// Whether [`Settings::rate`] kept the limit, if a rate was given.
+    pub is_carried: Option<bool>,
+    /// The highest rate divided by [`Settings::rate`].
+    pub headroom: Option<f64>,
+    /// Whether the benchmark's own machine, and not the cluster, may have been the limit.
+    pub is_client_limit: bool,
+    /// The rates that were tried, ascending.
+    pub steps: Vec<Step>,
+}
+
+/// One rate of a search. Its figures are the medians of its repetitions.
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
+pub struct Step {
+    /// The scheduled records per second.
+    pub rate: f64,
+    /// The median latency (microseconds): end to end if the scenario measures that, and otherwise until the acknowledgement.
+    pub p50_us: Option<f64>,
+    /// The 99th percentile of that latency (microseconds).
+    pub p99_us: Option<f64>,
+    /// The cores that the load generator used.
+    pub client_cores: f64,
+    /// Whether most repetitions carried the rate within the limit.
+    pub is_kept: bool,
+}
+
+/// The brokers behind `--kafka`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum KafkaBrokers {
+    /// Apache Kafka, or another product.
+    Kafka,
+    /// Quire's listeners for Kafka's clients.
+    Quire,
 }
 
 /// The kind of load.
@@ -54,6 +98,12 @@ pub struct Settings {
     pub scenario: Scenario,
     /// The address of the running cluster, or `None` if the benchmark started its own brokers.
     pub broker: Option<String>,
+    /// The number of brokers of the running cluster.
+    pub brokers: Option<u32>,
+    /// Set if the load used Kafka's protocol.
+    pub kafka: Option<KafkaBrokers>,
+    /// The properties file of `--command-config`.
+    pub command_config: Option<String>,
     /// The transport that a flag, a variable or the profile insisted on: `tcp` or `quic`.
     pub transport: Option<String>,
     /// The MTU that `--mtu` gave the loopback of the benchmark's network namespace.
@@ -75,14 +125,16 @@ pub struct Settings {
     /// Other topic settings that were given.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub topic_config: BTreeMap<String, String>,
-    /// The topic's `sync`: `always` or `interval`.
+    /// The topic's `sync`: `always` or `interval`. Over Kafka's protocol, `as the broker does`.
     pub sync: String,
-    /// The cipher of the connections, such as `AES_128_GCM`.
+    /// The cipher of the connections, such as `AES_128_GCM`. Over Kafka's protocol, `TLS` or `plain text`.
     pub cipher: String,
     /// The requested value size: `1024`, `100..2000` (uniform), `100:9,10000:1` (weighted).
     pub record_size: String,
     /// The mean value size (bytes).
     pub record_size_mean: f64,
+    /// The file whose lines are the values; `None` for random bytes.
+    pub values: Option<String>,
     /// Distinct keys; 0 for records without a key.
     pub keys: u64,
     /// Largest batch (bytes).
@@ -97,6 +149,10 @@ pub struct Settings {
     pub acks: String,
     /// Records per second of all producers, sent on schedule even if the broker stalls; `None` is unlimited.
     pub rate: Option<f64>,
+    /// The limit on the p99 for which the highest rate was searched (milliseconds).
+    pub p99_ms: Option<f64>,
+    /// The limit of `--store-max` (bytes).
+    pub store_max_bytes: Option<u64>,
     /// How long a repetition is measured (seconds), unless [`Settings::count`] ends it.
     pub duration_seconds: Option<f64>,
     /// Records per repetition.
@@ -120,6 +176,13 @@ impl Settings {
     /// Returns how often each record is consumed, if there are consumers.
     pub fn readers(&self) -> u64 {
         self.groups.max(1).into()
+    }
+}
+
+impl Machine {
+    /// Returns whether the brokers' data was in memory, where a sync does nothing.
+    pub fn has_data_in_memory(&self) -> bool {
+        self.file_system.as_deref().is_some_and(super::machine::is_in_memory)
     }
 }
 
@@ -183,8 +246,16 @@ pub struct Run {
     pub disks: Vec<DiskLoad>,
     /// When the consumers of a mixed load had caught up (seconds, rounded up to an entry of the timeline); `None` if they never did.
     pub backlog_drained_seconds: Option<f64>,
-    /// Records that were rejected or timed out.
+    /// Records that were rejected or timed out, also during the warm-up.
     pub failed: u64,
+    /// Records that were still on their way when the repetition had to end. Their latencies count up to that moment.
+    #[serde(default)]
+    pub unfinished: u64,
+    /// Whether the load ended early, because it had written as much as it may.
+    #[serde(default)]
+    pub is_cut_short: bool,
+    /// The quota that throttled the load.
+    pub throttled_by: Option<String>,
     /// The result of `--verify`.
     pub verification: Option<Verification>,
 }
@@ -351,6 +422,9 @@ pub struct Summary {
     pub failed: u64,
     /// Whether every repetition passed verification; `None` without `--verify`.
     pub is_clean: Option<bool>,
+    /// Why the benchmark has failed; empty if it has passed.
+    #[serde(default)]
+    pub faults: Vec<String>,
 }
 
 /// A latency's percentiles over all repetitions (microseconds).

@@ -1,35 +1,41 @@
 //! One repetition: creating a topic, connecting, warming up and measuring.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use quire_client::{Client, ClientConfig, NewTopic, Position};
+use quire_client::{Client, ClientConfig, Position, Profile, Transport};
 use quire_command::failure::Failure;
 use quire_command::schedule::Schedule;
 use quire_command::{output, scratch, time};
-use quire_protocol::limits;
 use tokio::task::JoinSet;
+use tokio::time::timeout;
 
 use super::args::Plan;
-use super::broker::Target;
-use super::load::consume::{ArrivalCounter, CountedRecords, LoadConsumer, Subscription};
+use super::broker::{CLIENT_NAME, Endpoint, Target};
+use super::kafka::consumer::{self, ReadRange};
+use super::kafka::producer::{KafkaProducer, ProducerOptions};
+use super::load::consume::{ArrivalCounter, CountedRecords, LoadConsumer, Source, Subscription};
 use super::load::groups::wait_until_stable;
 use super::load::layout::Topics;
 use super::load::produce::{
-    LoadProducer, LoadProducerParts, Pace, PhaseLimit, PhasePlan, count_due_before, records_for_producer,
+    DRAIN_TIME, LoadProducer, LoadProducerParts, Pace, PhasePlan, count_due_before, records_for_producer,
 };
 use super::load::reading::ConsumerTasks;
+use super::load::sender::Sender;
 use super::measure::{Clock, Meter, nanos, summarize_latency};
 use super::pacer::{DueSignal, Pacer};
-use super::payload::{Phase, RecordContents, RecordGenerator};
+use super::payload::{ContentSettings, Phase, RecordContents, RecordGenerator};
 use super::probe::BrokerSample;
 use super::progress::ProgressLine;
-use super::report::{DiskLoad, LatencyKind, ProcessUsage, Run, Scenario};
+use super::report::{DiskLoad, LatencyKind, ProcessUsage, Run, Scenario, Verification};
 use super::timeline::{PeakMemory, Sampler, SamplerInputs, Samples, drained_after};
 use super::verify::{self, SentRecords};
 
+/// The warm-up may write the allowed records divided by this.
+const WARM_UP_SPACE_DIVISOR: u64 = 4;
+
 /// The state that all repetitions of a plan share.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Bench<'a> {
     /// The plan to run.
     pub plan: &'a Plan,
@@ -47,6 +53,8 @@ pub struct PreparedTopics {
     topics: Topics,
     /// The producers that prefilled the topic. Their sequence numbers continue.
     producers: Vec<LoadProducer>,
+    /// How many records fit on the disks after the prefill.
+    records_allowed: u64,
 }
 
 impl Bench<'_> {
@@ -60,17 +68,8 @@ impl Bench<'_> {
         to_purge: &mut Option<Topics>,
         progress: &ProgressLine,
     ) -> Result<PreparedTopics, Failure> {
-        let client = self.connect().await?;
-        *to_purge = Some(topics.clone());
-        let created = async {
-            for name in topics.names.iter() {
-                client.admin().create_topic(self.new_topic(name)).await?;
-            }
-            Ok::<_, Failure>(())
-        };
-        let created = created.await;
-        client.close().await;
-        created?;
+        let records_allowed = self.records_allowed().await?;
+        self.create_topics(&topics, to_purge).await?;
         let mut producers = Vec::with_capacity(self.plan.settings.producers as usize);
         for number in 0..self.plan.settings.producers {
             producers.push(self.connect_producer(number, &topics).await?);
@@ -79,7 +78,7 @@ impl Bench<'_> {
             progress.set_status("prefilling the topic");
             producers = self.prefill(producers).await?;
         }
-        Ok(PreparedTopics { topics, producers })
+        Ok(PreparedTopics { topics, producers, records_allowed })
     }
 
     /// Runs one repetition. The topic can be used again afterwards.
@@ -94,18 +93,17 @@ impl Bench<'_> {
         let producers = std::mem::take(&mut prepared.producers);
         let measured = match self.plan.settings.scenario {
             Scenario::Consume => self.consume(&prepared.topics, producers, progress).await?,
-            _ => self.produce(&prepared.topics, producers, progress).await?,
+            _ => self.produce(&prepared.topics, producers, prepared.records_allowed, progress).await?,
         };
         prepared.producers = measured.producers;
         let mut run = self.build_run_report(measured.samples, measured.seconds, measured.failed);
         run.backlog_drained_seconds = measured.drained_seconds;
+        run.unfinished = measured.unfinished;
+        run.is_cut_short = measured.is_cut_short;
+        run.throttled_by = self.throttling_quota().await;
         if self.plan.settings.verify {
             progress.set_status("reading everything back");
-            let client = self.connect().await?;
-            let sent = SentRecords::of(&prepared.producers);
-            let found = verify::read_back(&client, &prepared.topics, &self.contents, &sent).await;
-            client.close().await;
-            run.verification = Some(found?);
+            run.verification = Some(self.read_back(prepared).await?);
         }
         Ok(run)
     }
@@ -118,72 +116,71 @@ impl Bench<'_> {
         self.purge_topics(&prepared.topics).await;
     }
 
-    /// Returns the topics of a repetition whose names start with `prefix`.
-    pub fn topics(&self, prefix: &str) -> Topics {
-        Topics::new(prefix, self.plan.settings.topics, self.plan.settings.partitions)
-    }
-
-    /// Deletes the groups, and then purges the topics. A failure is only a warning.
-    pub async fn purge_topics(&self, topics: &Topics) {
-        let client = match self.connect().await {
-            Ok(client) => client,
-            Err(error) => return scratch::warn_of_remaining(&topics.names, &error),
-        };
-        scratch::delete_groups(&client, &self.group_names(topics)).await;
-        scratch::purge_topics(&client, &topics.names).await;
-        client.close().await;
-    }
-
-    fn group_names(&self, topics: &Topics) -> Vec<String> {
-        (0..self.plan.settings.groups).map(|number| format!("{}-group-{number}", topics.names[0])).collect()
-    }
-
-    async fn connect(&self) -> Result<Client, quire_client::Error> {
+    pub(crate) async fn connect(&self, profile: &Profile) -> Result<Client, quire_client::Error> {
         let config = ClientConfig {
             cipher: Some(self.plan.cipher),
-            client_name: "quire bench".into(),
+            client_name: CLIENT_NAME.into(),
             ..ClientConfig::default()
         };
-        Client::connect_configured(self.target.profile.clone(), config).await
+        Client::connect_configured(profile.clone(), config).await
     }
 
     /// Connects a producer's or a consumer's client, whose transport the report names.
-    async fn connect_for_load(&self) -> Result<Client, quire_client::Error> {
-        let client = self.connect().await?;
+    async fn connect_for_load(&self, profile: &Profile) -> Result<Client, quire_client::Error> {
+        let client = self.connect(profile).await?;
         self.target.record_transport(client.transport());
         Ok(client)
     }
 
-    fn new_topic(&self, name: &str) -> NewTopic {
-        let settings = &self.plan.settings;
-        let needed = (settings.batch_bytes as usize).max(self.plan.contents.size.max() + 64 * 1024);
-        let message_bytes = needed.clamp(limits::MESSAGE_BYTES_DEFAULT, limits::BATCH_BYTES_MAX);
-        let topic = settings
-            .topic_config
-            .iter()
-            .fold(NewTopic::new(name), |topic, (key, value)| topic.config(key, value));
-        topic
-            .partitions(settings.partitions)
-            .replicas(settings.replicas)
-            .config("sync", &settings.sync)
-            .config("max.message.bytes", message_bytes.to_string())
+    async fn read_back(&self, prepared: &PreparedTopics) -> Result<Verification, Failure> {
+        let (topics, sent) = (&prepared.topics, SentRecords::of(&prepared.producers));
+        let found = match &self.target.endpoint {
+            Endpoint::Native(profile) => {
+                let client = self.connect(profile).await?;
+                let found = verify::read_back(&client, topics, &self.contents, &sent).await;
+                client.close().await;
+                found?
+            }
+            Endpoint::Kafka(cluster) => {
+                let lanes = Vec::from_iter(0..topics.lanes() as u32);
+                let range = ReadRange { skips_existing: false, follows: false };
+                let records = consumer::open(Arc::clone(cluster), topics.clone(), &lanes, range).await?;
+                verify::check_records(records, &self.contents, &sent).await?
+            }
+        };
+        // Without a record, nothing was verified.
+        Ok(Verification { is_clean: found.is_clean && found.records > 0, ..found })
     }
 
     async fn connect_producer(&self, number: u32, topics: &Topics) -> Result<LoadProducer, Failure> {
-        let client = self.connect_for_load().await?;
-        let producer = client
-            .producer()
-            .linger(self.plan.linger)
-            .batch_bytes(self.plan.contents.batch_bytes)
-            .compression(self.plan.contents.compression)
-            .acks(self.plan.acks)
-            .build();
+        let own_topics = topics.of_producer(number, self.plan.settings.producers);
+        let Plan { linger, acks, contents: ContentSettings { batch_bytes, compression, .. }, .. } =
+            *self.plan;
+        let sender = match &self.target.endpoint {
+            Endpoint::Native(profile) => {
+                let client = self.connect_for_load(profile).await?;
+                let producer = client
+                    .producer()
+                    .linger(linger)
+                    .batch_bytes(batch_bytes)
+                    .compression(compression)
+                    .acks(acks)
+                    .build();
+                Sender::Native(client, producer)
+            }
+            Endpoint::Kafka(cluster) => {
+                self.target.record_transport(Transport::Tcp);
+                let options = ProducerOptions { linger, batch_bytes, compression, acks };
+                Sender::Kafka(
+                    KafkaProducer::connect(Arc::clone(cluster), topics.clone(), &own_topics, options).await?,
+                )
+            }
+        };
         Ok(LoadProducer::new(LoadProducerParts {
             number,
-            client,
-            producer,
+            sender,
             topics: topics.clone(),
-            own_topics: topics.of_producer(number, self.plan.settings.producers),
+            own_topics,
             generator: RecordGenerator::new(Arc::clone(&self.contents)),
             in_flight_max: self.plan.settings.in_flight.map_or(usize::MAX, |records| records as usize),
             clock: self.clock,
@@ -213,10 +210,18 @@ impl Bench<'_> {
         let skips_prefill = settings.scenario == Scenario::EndToEnd && self.plan.prefill > 0;
         let from = if skips_prefill { Position::Timestamp(time::now()) } else { Position::Beginning };
         let mut consumers = Vec::with_capacity(subscriptions.len());
-        for subscription in subscriptions {
+        for (number, subscription) in (0..).zip(subscriptions) {
+            let source = match &self.target.endpoint {
+                Endpoint::Native(profile) => {
+                    Source::Native(self.connect_for_load(profile).await?, subscription)
+                }
+                Endpoint::Kafka(cluster) => {
+                    let lanes = (number..topics.lanes() as u32).step_by(settings.consumers as usize);
+                    Source::Kafka(Arc::clone(cluster), topics.clone(), lanes.collect())
+                }
+            };
             consumers.push(LoadConsumer {
-                client: self.connect_for_load().await?,
-                subscription,
+                source,
                 from,
                 clock: self.clock,
                 meter: Arc::new(Meter::default()),
@@ -230,11 +235,8 @@ impl Bench<'_> {
         let part = |number| PhasePlan {
             phase: Phase::Prefill,
             pace: Pace::FlatOut,
-            limit: PhaseLimit::Records(records_for_producer(
-                self.plan.prefill,
-                self.plan.settings.producers,
-                number,
-            )),
+            records: records_for_producer(self.plan.prefill, self.plan.settings.producers, number),
+            until_ns: None,
         };
         let producers = run_phase(producers, part).await?;
         match producers.iter().find_map(|producer| producer.outcomes().first_failure.clone()) {
@@ -247,49 +249,51 @@ impl Bench<'_> {
     async fn warm_up(
         &self,
         producers: Vec<LoadProducer>,
+        records_max: u64,
         progress: &ProgressLine,
     ) -> Result<Vec<LoadProducer>, Failure> {
         if self.plan.warm_up.is_zero() {
             return Ok(producers);
         }
         progress.set_status("warming up");
-        self.run_load(producers, Phase::WarmUp, Some(self.plan.warm_up)).await
+        self.run_load(producers, Phase::WarmUp, Some(self.plan.warm_up), records_max).await
     }
 
-    /// Runs one phase of the load, for `length` or else for the plan's duration or count.
+    /// Runs one phase of the load, until `length` has passed or `records_max` records are sent.
     async fn run_load(
         &self,
         producers: Vec<LoadProducer>,
         phase: Phase,
         length: Option<Duration>,
+        records_max: u64,
     ) -> Result<Vec<LoadProducer>, Failure> {
         let count = self.plan.settings.producers;
         let start_ns = self.clock.now_ns();
+        let until_ns = length.map(|length| start_ns + nanos(length));
+        let share = |number| records_for_producer(records_max, count, number);
         let Some(rate) = self.plan.settings.rate else {
-            let limit = |number| match length {
-                Some(length) => PhaseLimit::Until(start_ns + nanos(length)),
-                None => self.plan.unthrottled_limit(number, start_ns),
-            };
             return run_phase(producers, |number| PhasePlan {
                 phase,
                 pace: Pace::FlatOut,
-                limit: limit(number),
+                records: share(number),
+                until_ns,
             })
             .await;
         };
+
         let schedule = Schedule::new(rate, count);
         let gates: Vec<_> = (0..count).map(|_| Arc::new(DueSignal::default())).collect();
         let _pacer =
             Pacer::start(schedule, self.clock.to_instant(start_ns), self.plan.linger, gates.clone())?;
-        let length = length.or(self.plan.duration);
         let part = |number: u32| {
-            let records = match length {
-                Some(length) => count_due_before(schedule, number, length),
-                None => records_for_producer(self.plan.settings.count.unwrap_or(0), count, number),
-            };
+            let scheduled = length.map_or(u64::MAX, |length| count_due_before(schedule, number, length));
             let gate = Arc::clone(&gates[number as usize]);
-            let pace = Pace::Scheduled { schedule, start_ns, gate };
-            PhasePlan { phase, pace, limit: PhaseLimit::Records(records) }
+            PhasePlan {
+                phase,
+                pace: Pace::Scheduled { schedule, start_ns, gate },
+                records: scheduled.min(share(number)),
+                until_ns,
+            }
         };
         run_phase(producers, part).await
     }
@@ -299,6 +303,7 @@ impl Bench<'_> {
         &self,
         topics: &Topics,
         producers: Vec<LoadProducer>,
+        records_allowed: u64,
         progress: &ProgressLine,
     ) -> Result<Measurement, Failure> {
         let scenario = self.plan.settings.scenario;
@@ -313,28 +318,42 @@ impl Bench<'_> {
             for group in self.group_names(topics) {
                 progress.set_status("waiting for the groups");
                 let members = self.plan.settings.consumers as usize;
+                let client = consumers[0].native_client().expect("groups need Quire's own protocol");
                 tokio::select! {
-                    stable = wait_until_stable(&consumers[0].client, &group, members, topics.lanes()) => stable?,
+                    stable = wait_until_stable(client, &group, members, topics.lanes()) => stable?,
                     failed = reading.wait_for_failure() => return Err(failed),
                 }
             }
         }
-        let producers = self.warm_up(producers, progress).await?;
+        let producers = self.warm_up(producers, records_allowed / WARM_UP_SPACE_DIVISOR, progress).await?;
         let sampler = self.start_sampler(&producers, &consumers, progress)?;
         let start_ns = self.clock.now_ns();
         if scenario == Scenario::Mixed {
             reading.start_tailing(&consumers, CountedRecords::Every).await?;
         }
         let before = ProducerTotals::of(&producers);
+        let wanted = self.plan.settings.count.unwrap_or(u64::MAX);
+        let records_max = wanted.min(records_allowed.saturating_sub(before.enqueued - self.plan.prefill));
         let producers = tokio::select! {
-            producers = self.run_load(producers, Phase::Measured, None) => producers?,
+            producers = self.run_load(producers, Phase::Measured, self.plan.duration, records_max) => producers?,
             failed = reading.wait_for_failure() => return Err(failed),
         };
+
         let after = ProducerTotals::of(&producers);
-        let mut failed = after.failed - before.failed;
+        let is_cut_short = records_max < wanted && after.enqueued - before.enqueued == records_max;
+        let mut failed = after.failed;
+        let mut unfinished = after.unfinished - before.unfinished;
         if scenario == Scenario::EndToEnd {
-            let acknowledged = after.enqueued - before.enqueued - failed;
-            failed += reading.await_arrivals(&arrivals, acknowledged * self.plan.settings.readers()).await?;
+            let acknowledged = after.enqueued - before.enqueued - (after.failed - before.failed) - unfinished;
+            let expected = acknowledged * self.plan.settings.readers();
+            let time_left = self.plan.duration.map_or(Duration::MAX, |duration| {
+                (self.clock.to_instant(start_ns) + duration + DRAIN_TIME)
+                    .saturating_duration_since(Instant::now())
+            });
+            match timeout(time_left, reading.await_arrivals(&arrivals, expected)).await {
+                Ok(missing) => failed += missing?,
+                Err(_) => unfinished += expected.saturating_sub(arrivals.count()),
+            }
         }
         let end_ns = after.last_ns.max(if scenario == Scenario::EndToEnd { arrivals.last_ns() } else { 0 });
         let end_ns = if end_ns > start_ns { end_ns } else { self.clock.now_ns() };
@@ -344,14 +363,22 @@ impl Bench<'_> {
         let samples = sampler.finish(self.clock.to_instant(end_ns));
         print_first_failure(&producers);
         // The members need their connections to leave.
-        if let Some(consumer) = consumers.first() {
-            scratch::delete_groups(&consumer.client, &self.group_names(topics)).await;
+        if let Some(client) = consumers.first().and_then(LoadConsumer::native_client) {
+            scratch::delete_groups(client, &self.group_names(topics)).await;
         }
         close_consumers(consumers).await;
         let backlog = (scenario == Scenario::Mixed).then_some(before.enqueued - before.failed);
         let drained_seconds =
             backlog.and_then(|it| drained_after(&samples.seconds, it, self.plan.settings.readers()));
-        Ok(Measurement { samples, seconds: seconds(end_ns - start_ns), failed, drained_seconds, producers })
+        Ok(Measurement {
+            samples,
+            seconds: seconds(end_ns - start_ns),
+            failed,
+            unfinished,
+            is_cut_short,
+            drained_seconds,
+            producers,
+        })
     }
 
     /// Returns the time that the schedule gives to so many records. It includes the pause after the last one, without which a low rate
@@ -398,6 +425,8 @@ impl Bench<'_> {
             samples,
             seconds: seconds(end_ns - start_ns),
             failed,
+            unfinished: 0,
+            is_cut_short: false,
             drained_seconds: None,
             producers,
         })
@@ -458,6 +487,9 @@ impl Bench<'_> {
             syncs_per_record: for_each(Some(samples.produced.records)),
             syncs_per_batch: for_each(batches),
             failed,
+            unfinished: 0,
+            is_cut_short: false,
+            throttled_by: None,
             verification: None,
         }
     }
@@ -467,6 +499,8 @@ struct Measurement {
     samples: Samples,
     seconds: f64,
     failed: u64,
+    unfinished: u64,
+    is_cut_short: bool,
     drained_seconds: Option<f64>,
     producers: Vec<LoadProducer>,
 }
@@ -489,6 +523,7 @@ fn process_usage(cpu_seconds: f64, memory: PeakMemory, moved: u64) -> ProcessUsa
 struct ProducerTotals {
     enqueued: u64,
     failed: u64,
+    unfinished: u64,
     last_ns: u64,
 }
 
@@ -497,6 +532,7 @@ impl ProducerTotals {
         ProducerTotals {
             enqueued: producers.iter().map(LoadProducer::next_sequence).sum(),
             failed: producers.iter().map(|producer| producer.outcomes().failed.len() as u64).sum(),
+            unfinished: producers.iter().map(|producer| producer.outcomes().unfinished.len() as u64).sum(),
             last_ns: producers.iter().map(|producer| producer.outcomes().last_ns).max().unwrap_or(0),
         }
     }
@@ -530,7 +566,7 @@ async fn run_phase(
 }
 
 async fn close_consumers(consumers: Vec<LoadConsumer>) {
-    for consumer in consumers {
-        consumer.client.close().await;
+    for client in consumers.iter().filter_map(LoadConsumer::native_client) {
+        client.clone().close().await;
     }
 }

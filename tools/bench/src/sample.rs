@@ -10,6 +10,12 @@ pub fn settings() -> Settings {
     Settings {
         scenario: Scenario::Produce,
         broker: None,
+        brokers: None,
+        kafka: None,
+        command_config: None,
+        values: None,
+        p99_ms: None,
+        store_max_bytes: None,
         transport: None,
         mtu: None,
         producers: 1,
@@ -60,6 +66,7 @@ pub fn report(title: &str, rates: &[f64]) -> Report {
         network: Some(Network { transports: vec!["tcp".to_owned()], is_loopback: false, mtu: None }),
         runs: rates.iter().map(|rate| run(*rate)).collect(),
         summary: Summary { is_clean: Some(true), ..Summary::default() },
+        search: None,
     }
 }
 
@@ -90,6 +97,9 @@ pub fn run(rate: f64) -> Run {
         disks: Vec::new(),
         backlog_drained_seconds: None,
         failed: 0,
+        unfinished: 0,
+        is_cut_short: false,
+        throttled_by: None,
         verification: Some(Verification { records: 1, is_clean: true, ..Verification::default() }),
     }
 }

@@ -3,7 +3,7 @@
 use quire_command::output;
 use quire_protocol::limits;
 
-use super::report::{Machine, Network, Report, Scenario, Settings};
+use super::report::{KafkaBrokers, Machine, Network, Report, Scenario, Settings};
 use super::{network, quantity};
 
 /// A name and its formatted value.
@@ -15,12 +15,14 @@ pub fn setting_rows(report: &Report) -> Vec<Row> {
     let of_network = |format: fn(&Network) -> String| {
         report.network.as_ref().map_or_else(|| "not known".to_owned(), format)
     };
-    let flat_out = || "flat out".to_owned();
+    let flat_out = || if settings.p99_ms.is_some() { "the highest" } else { "flat out" }.to_owned();
     let of_rate = |rate: f64| format!("{} records/s", quantity::count(rate));
     let bytes = |count: u64| quantity::memory(count as f64);
     vec![
         ("Scenario", scenario_name(settings.scenario).to_owned()),
         ("Broker", settings.broker.clone().unwrap_or_else(|| describe_started_brokers(settings.replicas))),
+        ("Brokers", settings.brokers.unwrap_or(settings.replicas).to_string()),
+        ("Protocol", describe_protocol(settings).to_owned()),
         ("Transport", of_network(network::format_transports)),
         ("Path", of_network(network::format_path)),
         ("Producers", settings.producers.to_string()),
@@ -34,12 +36,17 @@ pub fn setting_rows(report: &Report) -> Vec<Row> {
         ("Cipher", settings.cipher.clone()),
         ("Acks", settings.acks.clone()),
         ("Record size", record_size(settings)),
+        ("Values", settings.values.clone().unwrap_or_else(|| "random".to_owned())),
         ("Keys", if settings.keys == 0 { "none".to_owned() } else { output::thousands(settings.keys) }),
         ("Batch at most", bytes(settings.batch_bytes)),
         ("Linger", quantity::latency(settings.linger_ms * 1e3)),
         ("In flight", settings.in_flight.map_or_else(describe_memory_limit, describe_in_flight)),
         ("Compression", settings.compression.clone()),
         ("Rate", settings.rate.map_or_else(flat_out, of_rate)),
+        (
+            "Limit on the p99",
+            settings.p99_ms.map_or_else(|| "none".to_owned(), |limit| quantity::latency(limit * 1e3)),
+        ),
         ("Length", describe_run_length(settings)),
         ("Written before", describe_prefill(settings)),
         ("Warm-up", warm_up(settings)),
@@ -47,6 +54,34 @@ pub fn setting_rows(report: &Report) -> Vec<Row> {
         ("Repetitions", settings.repeat.to_string()),
         ("Seed", settings.seed.to_string()),
     ]
+}
+
+/// Returns the settings that make up the load of a report's repetitions. Figures under different loads are neither better nor worse.
+pub fn load_rows(report: &Report) -> Vec<Row> {
+    const LOAD: [&str; 9] = [
+        "Scenario",
+        "Producers",
+        "Consumers",
+        "Groups",
+        "Record size",
+        "Values",
+        "Keys",
+        "In flight",
+        "Limit on the p99",
+    ];
+    let mut rows = setting_rows(report);
+    rows.retain(|(name, _)| LOAD.contains(name));
+    let rate = report.settings.rate.or(report.search.as_ref().and_then(|search| search.highest_rate));
+    rows.push(("Rate", rate.map(|rate| rate.to_string()).unwrap_or_default()));
+    rows
+}
+
+fn describe_protocol(settings: &Settings) -> &'static str {
+    match settings.kafka {
+        None => "Quire's",
+        Some(KafkaBrokers::Kafka) => "Kafka's",
+        Some(KafkaBrokers::Quire) => "Kafka's, to Quire",
+    }
 }
 
 fn topic_settings(settings: &Settings) -> String {
@@ -104,10 +139,21 @@ pub fn repro_command(settings: &Settings) -> String {
     for (key, value) in &settings.topic_config {
         flag("config", &format!("{key}={value}"));
     }
-    flag("sync", &settings.sync);
-    flag("cipher", &settings.cipher.to_lowercase().replace('_', "-"));
+    match settings.broker.as_ref().filter(|_| settings.kafka.is_some()) {
+        Some(bootstrap) => flag("kafka", bootstrap),
+        None => {
+            flag("sync", &settings.sync);
+            flag("cipher", &settings.cipher.to_lowercase().replace('_', "-"));
+        }
+    }
+    if let Some(file) = &settings.command_config {
+        flag("command-config", file);
+    }
     flag("acks", &settings.acks);
-    flag("record-size", &settings.record_size);
+    match &settings.values {
+        Some(file) => flag("values", file),
+        None => flag("record-size", &settings.record_size),
+    }
     flag("keys", &settings.keys);
     flag("batch-bytes", &settings.batch_bytes);
     flag("linger", &format!("{}ms", settings.linger_ms));
@@ -117,6 +163,12 @@ pub fn repro_command(settings: &Settings) -> String {
     }
     if let Some(rate) = settings.rate {
         flag("rate", &rate);
+    }
+    if let Some(limit) = settings.p99_ms {
+        flag("p99", &format!("{limit}ms"));
+    }
+    if let Some(bytes) = settings.store_max_bytes {
+        flag("store-max", &bytes);
     }
     match (settings.duration_seconds, settings.count, settings.scenario) {
         (Some(seconds), ..) => flag("duration", &format!("{seconds}s")),
@@ -144,7 +196,7 @@ pub fn repro_command(settings: &Settings) -> String {
     let switches = [
         (is_cold, "--no-page-cache-warm-up"),
         (settings.verify, "--verify"),
-        (settings.broker.is_some(), "--cluster"),
+        (settings.broker.is_some() && settings.kafka.is_none(), "--cluster"),
     ];
     words.extend(switches.iter().filter(|(is_on, _)| *is_on).map(|(_, switch)| (*switch).to_owned()));
     words.join(" ")
@@ -187,6 +239,12 @@ pub fn warnings(reports: &[Report]) -> Vec<String> {
     versions.dedup();
     if versions.len() > 1 {
         warnings.push(format!("the versions of Quire differ: {}", versions.join(", ")));
+    }
+    let loads = differing_rows(&Vec::from_iter(reports.iter().map(load_rows)));
+    if !loads.is_empty() {
+        let names = Vec::from_iter(loads.iter().map(|(name, _)| name.to_lowercase())).join(", ");
+        warnings
+            .push(format!("the loads differ ({names}), so a figure is not better or worse for being higher"));
     }
     let sizes = reports.windows(2).any(|pair| pair[0].settings.record_size != pair[1].settings.record_size);
     if sizes {
@@ -244,6 +302,7 @@ fn warm_up(settings: &Settings) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::broker::{Endpoint, RunningCluster};
     use crate::{BenchCommand, sample};
 
     #[test]
@@ -303,8 +362,9 @@ mod tests {
             BenchCommand::Mixed(args) => (Scenario::Mixed, args),
             other => panic!("{line} is read as {other:?}"),
         };
-        let broker = args.cluster.then(|| "localhost:9440".to_owned());
-        let mut plans = args.plans(scenario, broker).expect(line);
+        let endpoint = Endpoint::Native(Box::new(quire_client::Profile::new("localhost:9440")));
+        let cluster = args.cluster.then_some(RunningCluster { endpoint, brokers: 3, replicas: 3 });
+        let mut plans = args.plans(scenario, cluster.as_ref()).expect(line);
         plans.remove(0).settings
     }
 

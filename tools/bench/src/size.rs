@@ -7,7 +7,7 @@ use quire_command::flags::parse_bytes;
 use quire_protocol::limits;
 
 /// Largest generated record (bytes). A batch of one such record stays within the broker's limit.
-const SIZE_MAX: u64 = (limits::BATCH_BYTES_MAX - 64 * 1024) as u64;
+pub const SIZE_MAX: u64 = (limits::BATCH_BYTES_MAX - 64 * 1024) as u64;
 /// Limit on the sizes in a weighted distribution.
 const CHOICES_MAX: usize = 64;
 

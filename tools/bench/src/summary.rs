@@ -24,6 +24,7 @@ pub fn summarize(runs: &[Run]) -> Summary {
             .iter()
             .map(|run| Some(run.verification.as_ref()?.is_clean))
             .try_fold(true, |all, one| one.map(|one| all && one)),
+        faults: Vec::new(),
     }
 }
 

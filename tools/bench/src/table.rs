@@ -4,9 +4,9 @@ use quire_command::output::{Align, Palette, Table, bytes, counted, thousands};
 use quire_protocol::CollectBTree;
 
 use super::quantity::{self, LATENCY_UNITS};
-use super::report::{LatencyKind, Report, Run, Settings, Spread, Summary, Verification};
+use super::report::{KafkaBrokers, LatencyKind, Report, Run, Settings, Spread, Step, Summary, Verification};
 use super::summary::spread;
-use super::{FailedCombination, network, remark, title};
+use super::{FailedCombination, network, remark, title, verdict};
 
 /// Formats a repetition as one line.
 pub fn format_repetition(number: usize, repeat: u32, run: &Run) -> String {
@@ -27,9 +27,16 @@ pub fn format_repetition(number: usize, repeat: u32, run: &Run) -> String {
         format!("{kind} p50 {} p99 {}", micros(latency.p50_us), micros(latency.p99_us))
     }));
     parts.extend((run.failed > 0).then(|| format!("{} failed", counted(run.failed, "record"))));
+    parts.extend((run.unfinished > 0).then(|| format!("{} still on the way", thousands(run.unfinished))));
     let measured = run.produced.map(|produced| produced.records);
     parts.extend(run.verification.as_ref().map(|found| format_verification(found, measured)));
     format!("{number:>3}/{repeat}  {}", parts.join("   "))
+}
+
+/// Formats the result of one rate of a search, below its repetitions.
+pub fn format_step(step: &Step) -> String {
+    let p99 = step.p99_us.map_or("no latency".to_owned(), |p99| format!("p99 {}", micros(p99)));
+    format!("       {}: {p99}", if step.is_kept { "kept" } else { "missed" })
 }
 
 /// Formats a verification. It covers the whole topic, including records from before the `measured` ones.
@@ -92,17 +99,21 @@ pub fn summary(report: &Report, palette: Palette) -> String {
     row("backlog read within", "s", every(&|run| run.backlog_drained_seconds), &|seconds| {
         format!("{seconds:.1}")
     });
-    format!("{}{}", table.render(palette), format_warnings(report, palette))
+    let answer =
+        String::from_iter(verdict::describe_search(report).iter().map(|line| palette.bold(line) + "\n"));
+    format!("{}{}{answer}", table.render(palette), format_warnings(report, palette))
 }
 
 /// Formats the failures and warnings below the table.
 fn format_warnings(report: &Report, palette: Palette) -> String {
     let mut remarks = format_networks(std::slice::from_ref(report));
-    if report.summary.failed > 0 {
-        let failed = format!("{} failed\n", counted(report.summary.failed, "record"));
-        remarks.push_str(&palette.bad(&failed));
+    for fault in verdict::faults(report) {
+        remarks.push_str(&palette.bad(&format!("FAILED: {fault}\n")));
     }
     match report.summary.is_clean {
+        Some(true) if report.settings.kafka.is_some() => {
+            remarks.push_str(&palette.good("verified: every record read back as sent\n"))
+        }
         Some(true) => {
             let records =
                 report.runs.iter().filter_map(|run| run.verification.as_ref()).map(|found| found.records);
@@ -114,7 +125,8 @@ fn format_warnings(report: &Report, palette: Palette) -> String {
         Some(false) => remarks.push_str(&palette.bad("NOT CLEAN: see the repetitions above\n")),
         None => {}
     }
-    if report.runs.iter().any(|run| run.broker.is_none() || run.syncs.is_none()) {
+    let has_admin_server = report.settings.kafka != Some(KafkaBrokers::Kafka);
+    if has_admin_server && report.runs.iter().any(|run| run.broker.is_none() || run.syncs.is_none()) {
         remarks.push_str(
             "the broker's processor time, memory and syncs are not known: name it with --admin URL\n",
         );

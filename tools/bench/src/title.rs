@@ -3,7 +3,7 @@
 use quire_command::output::{counted, thousands};
 use quire_protocol::limits;
 
-use super::report::{Scenario, Settings};
+use super::report::{KafkaBrokers, Scenario, Settings};
 use super::{quantity, remark};
 
 /// Returns the title for `settings`.
@@ -16,6 +16,13 @@ pub fn format_title(settings: &Settings) -> String {
     };
     let is_produced = settings.scenario != Scenario::Consume;
     let mut parts = Vec::new();
+    parts.extend(settings.brokers.map(|brokers| match settings.kafka {
+        None => counted(brokers.into(), "broker"),
+        Some(KafkaBrokers::Kafka) => counted(brokers.into(), "Kafka broker"),
+        Some(KafkaBrokers::Quire) => {
+            format!("{} over Kafka's protocol", counted(brokers.into(), "Quire broker"))
+        }
+    }));
     parts.extend(is_produced.then(|| counted(u64::from(settings.producers), "producer")));
     parts.extend((settings.consumers > 0).then(|| counted(u64::from(settings.consumers), "consumer")));
     parts.extend(
@@ -26,8 +33,12 @@ pub fn format_title(settings: &Settings) -> String {
         1 => partitions,
         topics => format!("{} of {partitions}", counted(topics.into(), "topic")),
     });
-    parts.extend((settings.replicas > 1).then(|| format!("{} replicas", settings.replicas)));
+    parts.extend(
+        (settings.replicas > 1 || settings.brokers.is_some())
+            .then(|| counted(settings.replicas.into(), "replica")),
+    );
     parts.push(format!("{} records", format_size(&settings.record_size)));
+    parts.extend(settings.values.as_ref().map(|file| format!("values of {file}")));
     parts.extend((settings.keys > 0).then(|| counted(settings.keys, "key")));
     parts.push(format!("sync {}", settings.sync));
     parts.push(settings.cipher.replace('_', "-"));
@@ -41,8 +52,10 @@ pub fn format_title(settings: &Settings) -> String {
         parts.push(match settings.rate {
             Some(rate) if rate < 10.0 => format!("{rate} records/s on schedule"),
             Some(rate) => format!("{} records/s on schedule", thousands(rate.round() as u64)),
+            None if settings.p99_ms.is_some() => "highest rate".to_owned(),
             None => "flat out".to_owned(),
         });
+        parts.extend(settings.p99_ms.map(|limit| format!("p99 to {}", quantity::latency(limit * 1e3))));
     }
     let length = match (settings.duration_seconds, settings.count) {
         (Some(seconds), _) => format!("{seconds} s"),

@@ -2,9 +2,11 @@
 
 use std::collections::{BTreeMap, HashMap};
 
+use futures_util::StreamExt;
 use quire_client::{Chain, Client, Offset, Position};
 use quire_command::failure::Failure;
 
+use super::kafka::consumer::KafkaRecords;
 use super::load::layout::Topics;
 use super::load::produce::LoadProducer;
 use super::payload::{RecordContents, RecordStamp};
@@ -32,8 +34,8 @@ impl SentRecords {
         let mut sent = SentRecords::default();
         for producer in producers {
             let outcomes = producer.outcomes();
-            sent.producers
-                .push(SentState { next_sequence: producer.next_sequence(), failed: outcomes.failed.clone() });
+            let failed = [&outcomes.failed[..], &outcomes.unfinished].concat();
+            sent.producers.push(SentState { next_sequence: producer.next_sequence(), failed });
             for (partition, newest) in &outcomes.chains {
                 let known = sent.chains.entry(*partition).or_insert(*newest);
                 if newest.0 > known.0 {
@@ -134,6 +136,24 @@ pub async fn read_back(
     Ok(found)
 }
 
+/// Checks the records of all topics, which were read over Kafka's protocol. That protocol has no hash chain.
+///
+/// # Errors
+/// If a partition cannot be read to its end.
+pub async fn check_records(
+    mut records: KafkaRecords,
+    contents: &RecordContents,
+    sent: &SentRecords,
+) -> Result<Verification, Failure> {
+    let mut checker = Checker::new(contents, sent);
+    while let Some(record) = records.next().await {
+        let (lane, record) =
+            record.map_err(|error| Failure::from(error).context("reading everything back"))?;
+        checker.observe(lane, record.key.as_deref(), record.value.as_deref().unwrap_or_default());
+    }
+    Ok(checker.finish())
+}
+
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
@@ -147,6 +167,8 @@ mod tests {
 
     fn test_contents() -> Arc<RecordContents> {
         Arc::new(RecordContents::new(&ContentSettings {
+            values: None,
+            stamps_values: false,
             seed: 1,
             size: "50..90".parse().expect("a size"),
             keys: 5,

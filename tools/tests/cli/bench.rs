@@ -6,15 +6,27 @@ use std::path::Path;
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::support::{Dev, Home, path, text};
+use crate::support::{Dev, Home, path, text, words};
 
 const TINY_RUN_FLAGS: &[&str] =
     &["--count", "2000", "--repeat", "1", "--warm-up", "0", "--no-page-cache-warm-up", "--json"];
 
 fn bench(home: &Home, flags: &[&str]) -> Value {
-    let answers = home.json(&[&["bench"], flags, TINY_RUN_FLAGS].concat());
-    let [answer] = <[Value; 1]>::try_from(answers).expect("one object");
-    answer
+    let (report, faults) = report_and_faults(home, &[flags, TINY_RUN_FLAGS].concat());
+    // A busy machine may not keep a schedule.
+    assert!(faults.is_empty() || faults == "the rate was missed", "{faults}");
+    report
+}
+
+/// Returns the only report of a benchmark and its faults, with which the exit code must agree.
+fn report_and_faults(home: &Home, flags: &[&str]) -> (Value, String) {
+    let ended = home.spawn(&[&["bench"], flags].concat()).end();
+    let report: Value =
+        serde_json::from_slice(&ended.stdout).unwrap_or_else(|_| panic!("{}", text(&ended.stderr)));
+    let faults = report["summary"]["faults"].as_array().expect("a list").iter().filter_map(Value::as_str);
+    let faults = Vec::from_iter(faults).join("; ");
+    assert_eq!(ended.status.code(), Some(i32::from(!faults.is_empty())), "{faults}");
+    (report, faults)
 }
 
 fn number(value: &Value) -> f64 {
@@ -304,6 +316,9 @@ fn conflicting_flags_are_rejected_with_hint() {
         (&["consume", "--rate", "5"], "quire bench mixed"),
         (&["produce", "--record-size", "many"], "write 100, 64KiB or 2GB"),
         (&["produce", "--linger", "5"], "5ms"),
+        (&["consume", "--p99", "5ms"], "quire bench end-to-end"),
+        (&["produce", "--kafka", "localhost"], "HOST:PORT"),
+        (&["produce", "--kafka", "localhost:1", "--profile", "dev"], "--command-config"),
     ] {
         let failure = home.expect_failure(&[&["bench"], flags].concat(), 2);
         assert!(failure.contains(hint), "{flags:?}: {failure}");
@@ -355,7 +370,8 @@ fn missing_data_folder_is_reported() {
 fn ctrl_c_stops_benchmark_and_cleans_up() {
     let home = Home::new();
     let flags = ["bench", "produce", "--duration", "60s", "--rate", "100", "--no-page-cache-warm-up"];
-    let mut running = home.spawn(&[&flags[..], &["--repeat", "1", "--warm-up", "0"]].concat());
+    let mut running =
+        home.spawn(&[&flags[..], &["--repeat", "1", "--warm-up", "0", "--data", path(home.path())]].concat());
     assert!(running.error_line().starts_with("produce: "), "the title comes first");
     assert!(has_data(home.path()), "its broker runs");
     running.signal(Signal::INT);
@@ -393,6 +409,118 @@ fn broker_exits_when_benchmark_is_killed() {
     // The broker keeps the output pipe open until it has removed its data.
     running.end();
     assert_nothing_left(&home);
+}
+
+#[test]
+#[ignore = "slow; the gate runs it in cli-tests"]
+fn every_scenario_runs_over_kafkas_protocol() {
+    let dev = Dev::start();
+    let values = dev.home.file("values", "{\"order\":1}\r\n{\"order\":22}\r\n");
+    let kafka = ["--kafka", dev.ready["kafka"].as_str().expect("it has a listener"), "--verify"];
+    for (flags, produced, consumed) in [
+        (
+            words("produce --producers 3 --keys 9 --partitions 4 --compression zstd --batch-bytes 4KiB"),
+            Some(2000),
+            None,
+        ),
+        (words("consume --topics 2 --consumers 2 --acks leader"), None, Some(2000)),
+        (
+            [words("end-to-end --partitions 3 --linger 2ms --values"), vec![path(&values)]].concat(),
+            Some(2000),
+            Some(2000),
+        ),
+    ] {
+        let report = bench(&dev.home, &[&flags[..], &kafka].concat());
+        let run = &report["runs"][0];
+        assert_eq!(
+            (run["produced"]["records"].as_u64(), run["consumed"]["records"].as_u64()),
+            (produced, consumed),
+            "{flags:?}"
+        );
+        assert_eq!(
+            (&run["verification"]["records"], &run["verification"]["is_clean"]),
+            (&2000.into(), &true.into())
+        );
+        assert!(
+            report["title"].to_string().contains("1 Quire broker over Kafka's protocol"),
+            "{}",
+            report["title"]
+        );
+    }
+    assert_eq!(dev.home.stdout(&["topic", "list"]), "");
+}
+
+#[test]
+#[ignore = "slow; the gate runs it in cli-tests"]
+fn refused_records_fail_the_run_even_in_the_warm_up() {
+    let dev = Dev::start();
+    let profile = dev.home.path().join("loader.toml");
+    dev.home.stdout(
+        &[
+            &words("user create loader --may manage:quire-bench --may consume:quire-bench --out")[..],
+            &[path(&profile)],
+        ]
+        .concat(),
+    );
+
+    let flags = words("end-to-end --cluster --duration 1s --repeat 1 --verify --json --profile");
+    let (report, faults) = report_and_faults(&dev.home, &[&flags[..], &[path(&profile)]].concat());
+    assert!(faults.contains(" failed; a repetition had no record acknowledged"), "{faults}");
+    assert_eq!(report["summary"]["is_clean"], false);
+}
+
+#[test]
+#[ignore = "slow; the gate runs it in cli-tests"]
+fn a_run_that_a_quota_holds_back_ends_fails_and_names_the_quota() {
+    let dev = Dev::start();
+    dev.home.stdout(&["quota", "set", "--client-id", "quire bench", "--produce", "64KiB"]);
+    let flags = words(
+        "produce --cluster --rate 2000 --batch-bytes 16KiB --duration 1s --warm-up 0 --repeat 1 --json",
+    );
+    let (report, faults) = report_and_faults(&dev.home, &flags);
+
+    let run = &report["runs"][0];
+    assert!(
+        faults.ends_with("the rate was missed") && run["unfinished"].as_u64() > Some(0),
+        "{faults}: {run}"
+    );
+    assert!(run["throttled_by"].to_string().contains("the produce quota of 64"), "{run}");
+}
+
+#[test]
+#[ignore = "slow; the gate runs it in cli-tests"]
+fn a_run_ends_when_it_has_written_what_it_may() {
+    let flags = words(
+        "produce --store-max 1184000 --duration 1h --warm-up 0 --repeat 1 --no-page-cache-warm-up --json",
+    );
+    let (report, faults) = report_and_faults(&Home::new(), &flags);
+    let run = &report["runs"][0];
+    assert_eq!(
+        (&run["produced"]["records"], &run["is_cut_short"], &*faults),
+        (&1000.into(), &true.into(), "")
+    );
+}
+
+#[test]
+#[ignore = "slow; the gate runs it in cli-tests"]
+fn a_search_says_that_a_limit_cannot_be_kept() {
+    let home = Home::new();
+    let page = home.path().join("page.html");
+    let flags = words(
+        "produce --p99 0ms --rate 50 --duration 200ms --warm-up 0 --repeat 1 --no-page-cache-warm-up --json --report",
+    );
+    let (report, faults) = report_and_faults(&home, &[&flags[..], &[path(&page)]].concat());
+
+    assert_eq!(faults, "the load is not carried within the limit");
+    assert_eq!(
+        (&report["search"]["is_carried"], &report["search"]["highest_rate"]),
+        (&false.into(), &Value::Null)
+    );
+    assert!(fs::read_to_string(&page).expect("it was written").contains("Latency against rate"));
+    assert!(
+        home.stdout(&["bench", "compare", path(&page)])
+            .contains("no: the cluster does not carry 50 records/s")
+    );
 }
 
 fn has_data(home: &Path) -> bool {

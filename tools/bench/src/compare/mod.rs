@@ -68,6 +68,18 @@ pub fn report_label(index: usize) -> String {
     }
 }
 
+/// Divides each report's highest rate by that of the first. `None` for the first, and unless both searched with the same records and limit.
+pub fn highest_rate_ratios(reports: &[Report]) -> Vec<Option<f64>> {
+    let highest = |report: &Report| report.search.as_ref()?.highest_rate;
+    let load = |report: &Report| {
+        Vec::from_iter(setting::load_rows(report).into_iter().filter(|(name, _)| *name != "Rate"))
+    };
+    let ratio = |report: &Report| {
+        if load(report) == load(&reports[0]) { Some(highest(report)? / highest(&reports[0])?) } else { None }
+    };
+    prepend_none(reports.iter().skip(1).map(ratio))
+}
+
 #[derive(Serialize)]
 struct ComparisonJson<'a> {
     reports: Vec<ReportJson<'a>>,
@@ -85,6 +97,7 @@ struct ReportJson<'a> {
     repetitions: usize,
     failed: u64,
     is_clean: Option<bool>,
+    highest_rate: Option<f64>,
 }
 
 #[derive(Serialize)]
@@ -113,6 +126,7 @@ impl<'a> ComparisonJson<'a> {
             repetitions: report.runs.len(),
             failed: report.summary.failed,
             is_clean: report.summary.is_clean,
+            highest_rate: report.search.as_ref().and_then(|search| search.highest_rate),
         });
         let settings = setting::differing(reports).into_iter();
         ComparisonJson {

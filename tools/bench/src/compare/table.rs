@@ -8,7 +8,7 @@ use super::report_label;
 use crate::figure::{Comparison, FIGURES, FigureValues, Unit};
 use crate::quantity;
 use crate::report::Report;
-use crate::{network, remark, setting};
+use crate::{network, remark, setting, verdict};
 
 /// Up to this many reports are shown as columns; more are shown as rows.
 const COLUMNS_MAX: usize = 4;
@@ -34,7 +34,7 @@ pub(super) fn format_comparison(files: &[&Path], reports: &[Report], palette: Pa
         page.push_str(&format_report_entry(index, file, report, palette));
     }
     for warning in setting::warnings(reports).into_iter().chain(remark::warnings_for(reports)) {
-        page.push_str(&format!("{} {warning}\n", palette.warning("!")));
+        page.push_str(&format!("{} {}\n", palette.warning("!"), printable(&warning)));
     }
     let is_wide = reports.len() > COLUMNS_MAX;
     let differing = setting::differing(reports);
@@ -50,7 +50,25 @@ pub(super) fn format_comparison(files: &[&Path], reports: &[Report], palette: Pa
     if reports.len() > 1 {
         page.push_str(&format!("\n{}\n", palette.dim(LEGEND)));
     }
-    page
+    page + &format_searches(reports, palette)
+}
+
+/// The highest rates come last, because they are the answer.
+fn format_searches(reports: &[Report], palette: Palette) -> String {
+    let mut lines = String::new();
+    for (index, (report, ratio)) in reports.iter().zip(super::highest_rate_ratios(reports)).enumerate() {
+        for line in verdict::describe_search(report) {
+            lines.push_str(&format!("{}  {line}\n", palette.bold(&report_label(index))));
+        }
+        if let Some(ratio) = ratio {
+            lines.push_str(&format!(
+                "{}  {} the highest rate of A\n",
+                palette.bold(&report_label(index)),
+                quantity::ratio(ratio)
+            ));
+        }
+    }
+    if lines.is_empty() { lines } else { format!("\n{lines}") }
 }
 
 const LEGEND: &str = "medians, and the smallest to the largest repetition; ≈ the spreads overlap: no difference shown; \

@@ -51,6 +51,7 @@ pub fn page(reports: &[Report], warnings: Markup) -> Markup {
         }
         (elements::warning_box("Compare with care", &setting::warnings(reports)))
         (warnings)
+        (super::search::section(reports))
         @if differing.is_empty() {
             h2 { "Settings that differ" }
             p.muted { "None: all reports have the same settings." }
@@ -61,7 +62,7 @@ pub fn page(reports: &[Report], warnings: Markup) -> Markup {
         h2 { "At a glance" }
         p.muted {
             "Bars reach from zero to the median, with a tick for each repetition. "
-            "Ratios are to A; ≈ where the spreads overlap, ? where repetitions are too few to tell."
+            "Ratios are to A; ≈ where the spreads overlap, ? where repetitions are too few to tell, in brackets where the loads differ."
         }
         .columns.matrix[!is_overlaid] {
             @for figure in BAR_FIGURES.into_iter().filter_map(Figure::by_key).filter(has_bars) {

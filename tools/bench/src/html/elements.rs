@@ -28,6 +28,9 @@ pub fn badges(report: &Report) -> Markup {
                 0 => { span.badge.neutral { "no record failed" } }
                 failed => { span.badge.bad { "✗ " (counted(failed, "record")) " failed" } }
             }
+            @if report.summary.failed == 0 && report.summary.is_clean != Some(false) {
+                @for fault in &report.summary.faults { span.badge.bad { "✗ " (text(fault)) } }
+            }
             @if let Some(path) = &report.network { span.badge.neutral { (text(&network::format_network(path))) } }
         }
     }
@@ -50,7 +53,7 @@ pub fn spread_bar(unit: Unit, measured: &FigureValues, largest: f64, colour: usi
     }
 }
 
-pub fn range(unit: Unit, FigureValues { values, spread }: &FigureValues) -> Markup {
+pub fn range(unit: Unit, FigureValues { values, spread, .. }: &FigureValues) -> Markup {
     html! { small { @if values.len() > 1 { (unit.show(spread.min)) " – " (unit.show(spread.max)) } @else { "one repetition" } } }
 }
 

@@ -7,6 +7,7 @@ mod charts;
 mod comparison;
 mod distribution;
 mod elements;
+mod search;
 mod single;
 mod tables;
 mod timeline;

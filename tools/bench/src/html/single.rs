@@ -31,6 +31,7 @@ pub fn page(report: &Report, warnings: Markup) -> Markup {
         h1 { (text(&report.title)) }
         (elements::badges(report))
         (warnings)
+        (super::search::section(std::slice::from_ref(report)))
         dl.stats { @for figures in TILES { (tile(report, figures).unwrap_or_default()) } }
         (charts::sections(std::slice::from_ref(report)))
         h2 { "Every figure" }

@@ -86,7 +86,7 @@ fn ratio(Comparison { ratio, verdict }: Comparison) -> Markup {
     let class = match verdict {
         Significance::Better => "good",
         Significance::Worse => "bad",
-        Significance::WithinSpread | Significance::TooFew => "",
+        Significance::WithinSpread | Significance::TooFew | Significance::OtherLoad => "",
     };
     html! { small class=(class) { (ratio.map(quantity::ratio).unwrap_or_default()) " " (verdict.label()) } }
 }

@@ -3,13 +3,16 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use futures_util::stream::{BoxStream, select_all};
-use futures_util::{FutureExt, StreamExt};
+use futures_util::stream::{BoxStream, Stream, select_all};
+use futures_util::{FutureExt, StreamExt, TryStreamExt};
 use quire_client::{Client, ConsumeError, ConsumedRecord, PartitionIndex, Position};
+use quire_command::failure::Failure;
 use quire_protocol::limits;
 use tokio::sync::{Notify, watch};
 
 use super::layout::Topics;
+use crate::kafka::KafkaCluster;
+use crate::kafka::consumer::{self, KafkaRecords, ReadRange};
 use crate::measure::{Clock, Meter, Tally};
 use crate::payload::{Phase, RecordStamp};
 
@@ -17,7 +20,27 @@ const RECORDS_PER_STOP_CHECK: usize = 256;
 /// The topics of a consumer share its memory, and each gets at least this much.
 const TOPIC_MEMORY_BYTES_MIN: usize = 1024 * 1024;
 
-type RecordStream = BoxStream<'static, Result<ConsumedRecord, ConsumeError>>;
+type NativeRecords = BoxStream<'static, Result<ConsumedRecord, ConsumeError>>;
+
+/// The records of a consumer that has started.
+pub enum RecordStream {
+    /// Over Quire's own protocol.
+    Native(NativeRecords),
+    /// Over Kafka's protocol.
+    Kafka(KafkaRecords),
+}
+
+/// Where a consumer reads.
+#[derive(Debug, Clone)]
+pub enum Source {
+    /// Over Quire's own protocol.
+    Native(Client, Subscription),
+    /// Over Kafka's protocol, from the partitions with these numbers.
+    Kafka(Arc<KafkaCluster>, Topics, Vec<u32>),
+}
+
+/// Returns the key and the value of a record.
+type Contents<R> = fn(&R) -> (Option<&[u8]>, Option<&[u8]>);
 
 /// How a consumer gets its partitions.
 #[derive(Debug, Clone)]
@@ -94,10 +117,8 @@ impl ArrivalCounter {
 /// A consumer with its own connection.
 #[derive(Debug, Clone)]
 pub struct LoadConsumer {
-    /// The consumer's connection.
-    pub client: Client,
-    /// The records that it reads.
-    pub subscription: Subscription,
+    /// The consumer's connection, and the records that it reads.
+    pub source: Source,
     /// Where it starts.
     pub from: Position,
     /// The clock for latencies.
@@ -110,11 +131,38 @@ pub struct LoadConsumer {
 
 impl LoadConsumer {
     /// Starts reading. With `follow` the consumer waits for new records at the end, as a group's member always does.
-    pub async fn open(&self, follow: bool) -> Result<RecordStream, ConsumeError> {
-        let shares = match &self.subscription {
+    pub async fn open(&self, follow: bool) -> Result<RecordStream, Failure> {
+        match &self.source {
+            Source::Native(client, subscription) => {
+                Ok(RecordStream::Native(self.open_native(client, subscription, follow).await?))
+            }
+            Source::Kafka(cluster, topics, lanes) => {
+                let range = ReadRange { skips_existing: self.from != Position::Beginning, follows: follow };
+                Ok(RecordStream::Kafka(
+                    consumer::open(Arc::clone(cluster), topics.clone(), lanes, range).await?,
+                ))
+            }
+        }
+    }
+
+    /// Returns the consumer's connection, if it uses Quire's own protocol.
+    pub fn native_client(&self) -> Option<&Client> {
+        match &self.source {
+            Source::Native(client, _) => Some(client),
+            Source::Kafka(..) => None,
+        }
+    }
+
+    async fn open_native(
+        &self,
+        client: &Client,
+        subscription: &Subscription,
+        follow: bool,
+    ) -> Result<NativeRecords, ConsumeError> {
+        let shares = match subscription {
             Subscription::Group { name, topics } => {
                 let member =
-                    self.client.consumer().group(name).topics(topics.names.iter().map(ToString::to_string));
+                    client.consumer().group(name).topics(topics.names.iter().map(ToString::to_string));
                 return Ok(member.from(self.from).start().await?.boxed());
             }
             Subscription::Partitions(shares) => shares,
@@ -122,7 +170,7 @@ impl LoadConsumer {
         let memory_bytes = (limits::CONSUMER_MEMORY_BYTES_DEFAULT / shares.len()).max(TOPIC_MEMORY_BYTES_MIN);
         let mut streams = Vec::with_capacity(shares.len());
         for (topic, partitions) in shares {
-            let consumer = self.client.consumer().topic(&**topic).partitions(partitions.iter().copied());
+            let consumer = client.consumer().topic(&**topic).partitions(partitions.iter().copied());
             streams.push(
                 consumer.from(self.from).follow(follow).memory_bytes(memory_bytes).build().await?.boxed(),
             );
@@ -136,10 +184,40 @@ impl LoadConsumer {
     /// If a partition cannot be read any further.
     pub async fn run(
         &self,
-        mut consumer: RecordStream,
+        consumer: RecordStream,
         counting: CountedRecords,
         is_over: &mut watch::Receiver<bool>,
-    ) -> Result<(), ConsumeError> {
+    ) -> Result<(), Failure> {
+        match consumer {
+            RecordStream::Native(records) => Ok(self
+                .count_all(
+                    records,
+                    |record| (record.key.as_deref(), record.value.as_deref()),
+                    counting,
+                    is_over,
+                )
+                .await?),
+            RecordStream::Kafka(records) => {
+                let records = records.map_ok(|(_, record)| record);
+                Ok(self
+                    .count_all(
+                        records,
+                        |record| (record.key.as_deref(), record.value.as_deref()),
+                        counting,
+                        is_over,
+                    )
+                    .await?)
+            }
+        }
+    }
+
+    async fn count_all<R, E>(
+        &self,
+        mut consumer: impl Stream<Item = Result<R, E>> + Unpin,
+        contents: Contents<R>,
+        counting: CountedRecords,
+        is_over: &mut watch::Receiver<bool>,
+    ) -> Result<(), E> {
         loop {
             let first = tokio::select! {
                 biased;
@@ -147,7 +225,7 @@ impl LoadConsumer {
                 _ = is_over.wait_for(|over| *over) => return Ok(()),
             };
             let Some(first) = first else { return Ok(()) };
-            self.count_buffered(first?, &mut consumer, counting)?;
+            self.count_buffered(first?, &mut consumer, contents, counting)?;
             if *is_over.borrow() {
                 return Ok(());
             }
@@ -157,17 +235,18 @@ impl LoadConsumer {
     }
 
     /// Counts `first` and the records that are already buffered after it.
-    fn count_buffered(
+    fn count_buffered<R, E>(
         &self,
-        first: ConsumedRecord,
-        consumer: &mut RecordStream,
+        first: R,
+        consumer: &mut (impl Stream<Item = Result<R, E>> + Unpin),
+        contents: Contents<R>,
         counting: CountedRecords,
-    ) -> Result<(), ConsumeError> {
+    ) -> Result<(), E> {
         let mut tally = self.meter.tally();
-        let mut counted = u64::from(self.count(&first, counting, &mut tally));
+        let mut counted = u64::from(self.count(contents(&first), counting, &mut tally));
         for _ in 1..RECORDS_PER_STOP_CHECK {
             let Some(Some(next)) = consumer.next().now_or_never() else { break };
-            counted += u64::from(self.count(&next?, counting, &mut tally));
+            counted += u64::from(self.count(contents(&next?), counting, &mut tally));
         }
         drop(tally);
         if counted > 0 {
@@ -176,9 +255,14 @@ impl LoadConsumer {
         Ok(())
     }
 
-    fn count(&self, record: &ConsumedRecord, counting: CountedRecords, tally: &mut Tally) -> bool {
-        let value = record.value.as_deref().unwrap_or_default();
-        let bytes = (record.key.as_ref().map_or(0, |key| key.len()) + value.len()) as u64;
+    fn count(
+        &self,
+        (key, value): (Option<&[u8]>, Option<&[u8]>),
+        counting: CountedRecords,
+        tally: &mut Tally,
+    ) -> bool {
+        let value = value.unwrap_or_default();
+        let bytes = (key.map_or(0, <[u8]>::len) + value.len()) as u64;
         if counting == CountedRecords::Every {
             tally.count(bytes);
             return true;

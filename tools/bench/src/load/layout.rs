@@ -40,6 +40,11 @@ impl Topics {
         topic * self.partitions + partition.0
     }
 
+    /// Returns the topic and the index of the partition that has this number among those of all topics.
+    pub fn partition_of(&self, lane: u32) -> (&Arc<str>, PartitionIndex) {
+        (&self.names[(lane / self.partitions) as usize], PartitionIndex(lane % self.partitions))
+    }
+
     /// Returns the number of partitions of all topics.
     pub fn lanes(&self) -> usize {
         self.names.len() * self.partitions as usize

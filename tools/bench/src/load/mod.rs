@@ -6,3 +6,4 @@ pub mod layout;
 pub mod outstanding;
 pub mod produce;
 pub mod reading;
+pub mod sender;

@@ -9,8 +9,9 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use futures_util::stream::{FuturesUnordered, Stream};
-use quire_client::{Chain, Delivery, Offset, RecordMetadata, SendError};
+use quire_client::{Chain, Offset};
 
+use super::sender::{Delivery, RecordError};
 use crate::measure::{Clock, Meter};
 
 /// A record that the producer has enqueued.
@@ -33,8 +34,10 @@ pub struct Sent {
 pub struct Outcomes {
     /// Sequence numbers of records that were rejected or timed out.
     pub failed: Vec<u64>,
+    /// Sequence numbers of records that were still on their way when their phase had to end.
+    pub unfinished: Vec<u64>,
     /// The first error.
-    pub first_failure: Option<SendError>,
+    pub first_failure: Option<RecordError>,
     /// When the last acknowledgement arrived (nanoseconds on the [`Clock`]).
     pub last_ns: u64,
     /// For each partition, the last acknowledged offset and the hash chain up to its batch.
@@ -43,7 +46,7 @@ pub struct Outcomes {
 
 impl Outcomes {
     /// Marks a record as failed.
-    pub fn fail(&mut self, sequence: u64, error: SendError) {
+    pub fn fail(&mut self, sequence: u64, error: RecordError) {
         self.failed.push(sequence);
         self.first_failure.get_or_insert(error);
     }
@@ -102,6 +105,17 @@ impl Outstanding {
         .await;
     }
 
+    /// Stops waiting for the records in flight. Their latencies so far count, because they are the slowest.
+    pub fn abandon(&mut self, clock: Clock, meter: &Meter, outcomes: &mut Outcomes) {
+        let Outstanding { fronts, lanes, .. } = std::mem::take(self);
+        let now_ns = clock.now_ns();
+        let mut tally = meter.tally();
+        for sent in fronts.into_iter().filter_map(|front| front.sent).chain(lanes.into_iter().flatten()) {
+            tally.latencies.saturating_record(now_ns.saturating_sub(sent.since_ns));
+            outcomes.unfinished.push(sent.sequence);
+        }
+    }
+
     fn poll_completions(
         &mut self,
         context: &mut Context<'_>,
@@ -131,10 +145,10 @@ impl Outstanding {
         let CompletedRecord { lane, sent, outcome } = front;
         let mut tally = completion.meter.tally();
         let mut newest = None;
-        let mut take = |sent: &Sent, outcome: Result<RecordMetadata, SendError>| match outcome {
-            Ok(metadata) => {
+        let mut take = |sent: &Sent, outcome: Result<Option<(Offset, Chain)>, RecordError>| match outcome {
+            Ok(stored) => {
                 tally.count_with_latency(sent.bytes, completion.now_ns.saturating_sub(sent.since_ns));
-                newest = Some((metadata.offset, metadata.chain));
+                newest = stored;
             }
             Err(error) => completion.outcomes.fail(sent.sequence, error),
         };
@@ -173,7 +187,7 @@ struct OldestRecord {
 struct CompletedRecord {
     lane: usize,
     sent: Sent,
-    outcome: Result<RecordMetadata, SendError>,
+    outcome: Result<Option<(Offset, Chain)>, RecordError>,
 }
 
 impl Future for OldestRecord {

@@ -3,11 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quire_client::{Client, Producer};
 use quire_command::schedule::Schedule;
+use tokio::time::timeout_at;
 
 use super::layout::Topics;
 use super::outstanding::{Outcomes, Outstanding, Sent};
+use super::sender::Sender;
 use crate::measure::{Clock, Meter, nanos};
 use crate::pacer::DueSignal;
 use crate::payload::{Phase, RecordGenerator, RecordStamp};
@@ -15,6 +16,10 @@ use crate::payload::{Phase, RecordGenerator, RecordStamp};
 /// Work units between two yields to the runtime. A record costs one unit, plus one per `BYTES_PER_WORK`.
 const WORK_PER_YIELD: u64 = 64;
 const BYTES_PER_WORK: u64 = 4096;
+/// After the end of a phase, a producer that is behind its schedule may still send for so long.
+const LATE_SEND_TIME: Duration = Duration::from_millis(500);
+/// After the end of a phase, its records may be on their way for so long.
+pub const DRAIN_TIME: Duration = Duration::from_secs(3);
 
 /// When a producer sends its records.
 #[derive(Debug, Clone)]
@@ -32,15 +37,6 @@ pub enum Pace {
     },
 }
 
-/// The end of a load phase.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum PhaseLimit {
-    /// The phase ends after this many records.
-    Records(u64),
-    /// The phase ends at this time (nanoseconds on the [`Clock`]).
-    Until(u64),
-}
-
 /// One producer's instructions for a phase of the load.
 #[derive(Debug, Clone)]
 pub struct PhasePlan {
@@ -48,16 +44,17 @@ pub struct PhasePlan {
     pub phase: Phase,
     /// When records are sent.
     pub pace: Pace,
-    /// When the phase ends.
-    pub limit: PhaseLimit,
+    /// The phase ends after so many records.
+    pub records: u64,
+    /// The phase ends at this time, whatever the brokers do (nanoseconds on the [`Clock`]).
+    pub until_ns: Option<u64>,
 }
 
 /// A producer with its own connection.
 #[derive(Debug)]
 pub struct LoadProducer {
     number: u32,
-    client: Client,
-    producer: Producer,
+    sender: Sender,
     topics: Topics,
     own_topics: Vec<u32>,
     generator: RecordGenerator,
@@ -76,10 +73,8 @@ pub struct LoadProducer {
 pub struct LoadProducerParts {
     /// The producer's index among the producers.
     pub number: u32,
-    /// The producer's connection.
-    pub client: Client,
     /// The client's producer.
-    pub producer: Producer,
+    pub sender: Sender,
     /// The benchmark's topics.
     pub topics: Topics,
     /// The numbers of the topics that this producer writes to in turn.
@@ -97,21 +92,11 @@ pub struct LoadProducerParts {
 impl LoadProducer {
     /// Creates a producer that starts at sequence 0.
     pub fn new(parts: LoadProducerParts) -> LoadProducer {
-        let LoadProducerParts {
-            number,
-            client,
-            producer,
-            topics,
-            own_topics,
-            generator,
-            in_flight_max,
-            clock,
-            meter,
-        } = parts;
+        let LoadProducerParts { number, sender, topics, own_topics, generator, in_flight_max, clock, meter } =
+            parts;
         LoadProducer {
             number,
-            client,
-            producer,
+            sender,
             topics,
             own_topics,
             generator,
@@ -140,10 +125,23 @@ impl LoadProducer {
         &self.outcomes
     }
 
-    /// Sends a phase's records and waits for each outcome. A non-retriable error ends the phase early.
+    /// Sends a phase's records and waits for each outcome, up to the phase's deadline. A non-retriable error ends the phase early.
     pub async fn run(&mut self, part: &PhasePlan) {
+        let Some(until) = part.until_ns.map(|until_ns| self.clock.to_instant(until_ns)) else {
+            self.send_all(part).await;
+            return self.drain().await;
+        };
+        let _ = timeout_at((until + LATE_SEND_TIME).into(), self.send_all(part)).await;
+        if timeout_at((until + DRAIN_TIME).into(), self.drain()).await.is_err() {
+            self.outstanding.abandon(self.clock, &self.meter, &mut self.outcomes);
+            self.outcomes.last_ns = self.clock.now_ns();
+        }
+    }
+
+    /// Cancel safe: a record gets its sequence number only when the client has taken it.
+    async fn send_all(&mut self, part: &PhasePlan) {
         let mut number = 0;
-        while !self.is_over(part.limit, number) {
+        while !self.is_over(part, number) {
             let since_ns = match &part.pace {
                 Pace::FlatOut => None,
                 Pace::Scheduled { schedule, start_ns, gate } => {
@@ -161,6 +159,9 @@ impl LoadProducer {
             self.send(part.phase, since_ns.unwrap_or_else(|| self.clock.now_ns())).await;
             number += 1;
         }
+    }
+
+    async fn drain(&mut self) {
         while !self.outstanding.is_empty() {
             self.wait_for_completions().await;
         }
@@ -168,18 +169,15 @@ impl LoadProducer {
 
     /// Closes the producer and its connection.
     pub async fn close(self) {
-        // Every record was awaited, so closing has nothing left to fail.
-        let _ = self.producer.close().await;
-        self.client.close().await;
+        self.sender.close().await;
     }
 
-    fn is_over(&self, limit: PhaseLimit, number: u64) -> bool {
+    fn is_over(&self, part: &PhasePlan, number: u64) -> bool {
         let is_fatal = self.outcomes.first_failure.as_ref().is_some_and(|error| !error.is_retriable());
-        is_fatal
-            || match limit {
-                PhaseLimit::Records(records) => number >= records,
-                PhaseLimit::Until(time_ns) => self.clock.now_ns() >= time_ns,
-            }
+        // A schedule has no records after the end, and may be a little late with its last ones.
+        let is_past_end = matches!(part.pace, Pace::FlatOut)
+            && part.until_ns.is_some_and(|until_ns| self.clock.now_ns() >= until_ns);
+        is_fatal || number >= part.records || is_past_end
     }
 
     async fn wait_until_due(&mut self, number: u64, gate: &DueSignal) {
@@ -198,13 +196,11 @@ impl LoadProducer {
 
     async fn send(&mut self, phase: Phase, since_ns: u64) {
         let sequence = self.next_sequence;
-        self.next_sequence += 1;
         let stamp = RecordStamp { producer: self.number, phase, sequence, time_ns: since_ns };
         let (record, bytes) = self.generator.generate(stamp);
         let topic = self.own_topics[(sequence % self.own_topics.len() as u64) as usize];
         let enqueued = {
-            let mut enqueue =
-                std::pin::pin!(self.producer.enqueue(&self.topics.names[topic as usize], record));
+            let mut enqueue = std::pin::pin!(self.sender.enqueue(&self.topics, topic, record));
             loop {
                 tokio::select! {
                     biased;
@@ -213,11 +209,9 @@ impl LoadProducer {
                 }
             }
         };
+        self.next_sequence += 1;
         match enqueued {
-            Ok(delivery) => {
-                let lane = self.topics.lane(topic, delivery.partition());
-                self.outstanding.push(Sent { delivery, lane, sequence, bytes, since_ns });
-            }
+            Ok((lane, delivery)) => self.outstanding.push(Sent { delivery, lane, sequence, bytes, since_ns }),
             Err(error) => self.outcomes.fail(sequence, error),
         }
         self.work += 1 + bytes / BYTES_PER_WORK;

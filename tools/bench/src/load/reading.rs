@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use quire_client::ConsumeError;
 use quire_command::failure::Failure;
 use tokio::sync::watch;
 use tokio::task::{JoinError, JoinSet};
@@ -13,12 +12,12 @@ use super::consume::{ArrivalCounter, CountedRecords, LoadConsumer};
 /// After this long without any arrival, acknowledged records that were not consumed count as failed.
 const ARRIVAL_TIME_MAX: Duration = Duration::from_secs(10);
 
-type TaskResult = Result<Result<(), ConsumeError>, JoinError>;
+type TaskResult = Result<Result<(), Failure>, JoinError>;
 
 /// The running consumer tasks. Dropping it aborts them.
 #[derive(Debug)]
 pub struct ConsumerTasks {
-    tasks: JoinSet<Result<(), ConsumeError>>,
+    tasks: JoinSet<Result<(), Failure>>,
     over: watch::Sender<bool>,
 }
 
@@ -114,7 +113,7 @@ impl ConsumerTasks {
 
 fn check_task_result(ended: TaskResult) -> Result<(), Failure> {
     match ended {
-        Ok(read) => Ok(read?),
+        Ok(read) => read,
         Err(error) => Err(Failure::failed(format!("a consumer ended: {error}"))),
     }
 }
