@@ -1,13 +1,13 @@
 //! Connects to a listener as a Kafka client would, and explains what fails.
 
 use kafka_protocol::messages::MetadataRequest;
+use quire_base::names::timeout_after_lookup;
 use quire_engine::controller::image::logins::ScramMechanism;
 use quire_kafka::{
     BrokerAddress, Client, ClientError, Login, SaslMechanism, Stage, TlsProblem, broker_addresses, printable,
 };
 use quire_protocol::advice::Sentence;
 use quire_protocol::{command, limits, sentence};
-use tokio::time::timeout;
 
 use crate::config::HostPort;
 use crate::tls::roots::Bundle;
@@ -84,7 +84,8 @@ impl KafkaProbe {
                     .and_then(|trusted| chain.missing_root(&Bundle::from_pem(trusted))),
             })
         };
-        match timeout(limits::HELLO_TIME_MAX, looking).await.unwrap_or(Err(ClientError::Timeout)) {
+        let looked = timeout_after_lookup(&at.host, limits::HELLO_TIME_MAX, looking).await;
+        match looked.unwrap_or(Err(ClientError::Timeout)) {
             Ok(view) if view.broker >= 0 => Ok(view),
             Ok(_) => {
                 Err(sentence!("the broker is cut off from its cluster: see '{}'", command!("cluster status")))

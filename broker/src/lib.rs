@@ -24,8 +24,8 @@
 //! # tokio::runtime::Runtime::new().expect("a runtime").block_on(run()).expect("the example works");
 //! ```
 //!
-//! Brokers in one process share no state, except that each raises the process's limit of open files. Network
-//! I/O runs on the tokio runtime that calls [`Builder::start`]; partitions run on the broker's own threads.
+//! Brokers in one process share no state, except for the results of name lookups, and each raises the process's limit of open files.
+//! Network I/O runs on the tokio runtime that calls [`Builder::start`]; partitions run on the broker's own threads.
 //!
 //! Items that these pages do not show are not a stable API. They are public for the `quire` binary and the tests.
 #![forbid(unsafe_code)]

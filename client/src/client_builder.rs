@@ -74,7 +74,8 @@ impl ClientBuilder {
     /// How long to keep trying while no broker responds, its name does not resolve, or the profile's file is missing or empty. The
     /// file is read again for each attempt. Other errors, such as a wrong certificate, are returned at once.
     ///
-    /// The last attempt can add [`ClientConfig::connect_timeout`]. `Duration::MAX` waits forever. Default 0: one attempt.
+    /// The last attempt can add a name lookup and [`ClientConfig::connect_timeout`]. `Duration::MAX` waits forever.
+    /// Default 0: one attempt.
     pub fn wait_for_broker(mut self, wait: Duration) -> ClientBuilder {
         self.wait = wait;
         self

@@ -21,7 +21,7 @@ const BACKOFF_MIN: Backoff = Backoff { first: Duration::from_millis(1), longest:
 /// A client's timeouts, backoff and limits. The defaults suit a LAN and a WAN. Any duration may be [`Duration::MAX`].
 #[derive(Debug, Clone)]
 pub struct ClientConfig {
-    /// Longest wait for one connection attempt, handshakes included. Default 5 s.
+    /// Longest wait for one connection attempt, handshakes included. Default 5 s. The name lookup before it may take 15 s.
     pub connect_timeout: Duration,
     /// Longest wait for the response to one control request. Default 30 s.
     pub request_timeout: Duration,

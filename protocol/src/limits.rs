@@ -239,6 +239,8 @@ pub const TCP_UNSENT_BYTES_MAX: u32 = 512 * 1024;
 pub const CONGESTION_WINDOW_INITIAL_BYTES: u64 = 1024 * 1024;
 /// Round-trip time assumed before the first measurement; a lost handshake packet costs three of these.
 pub const RTT_INITIAL: Duration = Duration::from_millis(50);
+/// Longest wait for a name lookup. The system's resolver waits 5 s for each name server that is down, and tries up to three.
+pub const NAME_LOOKUP_TIME_MAX: Duration = Duration::from_secs(15);
 /// A connection that receives nothing for this long is closed.
 pub const IDLE_TIME_MAX: Duration = Duration::from_secs(30);
 /// A Kafka or HTTP connection is closed if its peer acknowledges nothing for this long.

@@ -77,6 +77,7 @@ async fn ping(profile: &Profile, first_broker: BrokerId, broker: &Broker) -> Res
 }
 
 async fn ping_at(profile: Profile) -> Result<PingTimes, String> {
+    connect::wait_for_lookups(&profile).await;
     match timeout(RESPONSE_TIMEOUT, measure_round_trip(profile)).await {
         Ok(response) => response.map_err(|error| error.to_string()),
         Err(_) => Err(format!("no answer in {RESPONSE_TIMEOUT:?}")),

@@ -11,13 +11,14 @@ use std::path::Path;
 use std::time::Duration;
 
 use hyper::http::uri::Authority;
+use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 use reqwest::header::HeaderValue;
 use reqwest::{Client, RequestBuilder, redirect};
 pub use reqwest::{Method, Response, header};
 use rustls::{ClientConfig, RootCertStore};
 use url::Host;
 
-use crate::{tls, whole_file};
+use crate::{names, tls, whole_file};
 
 /// Returns whether a request's `Host` is an IP address, `localhost` or one of `names`.
 ///
@@ -79,6 +80,13 @@ impl Url {
         }
     }
 
+    /// Waits for the lookup of the host, so that a timeout that starts afterwards does not include it.
+    pub async fn wait_for_lookup(&self) {
+        if let Some(host) = self.0.domain() {
+            names::wait_for_lookup(host).await;
+        }
+    }
+
     /// Starts a request for [`send`]. Without `tls`, no authority is trusted.
     ///
     /// `wait_max` limits the time until the head of the response arrives, and then each wait for a part of its body. The addresses
@@ -90,6 +98,7 @@ impl Url {
             .tls_backend_preconfigured(tls)
             .http1_only()
             .no_proxy()
+            .dns_resolver(SharedResolver)
             .redirect(redirect::Policy::none())
             .connect_timeout(wait_max)
             .read_timeout(wait_max)
@@ -100,12 +109,26 @@ impl Url {
     }
 }
 
-/// Sends a request, and returns once the head of the response has arrived.
+/// Makes `reqwest` use [`names::resolve`].
+struct SharedResolver;
+
+impl Resolve for SharedResolver {
+    fn resolve(&self, name: Name) -> Resolving {
+        Box::pin(async move { Ok(Box::new(names::resolve(name.as_str(), 0).await?.into_iter()) as Addrs) })
+    }
+}
+
+/// Sends a request, and returns once the head of the response has arrived. The request's timeouts start after the name lookup.
 ///
 /// # Errors
 /// The kind is `Unsupported` for a response that is not HTTP, `UnexpectedEof` for a missing one, and `TimedOut` for a late one.
 pub async fn send(request: RequestBuilder) -> io::Result<Response> {
-    request.send().await.map_err(|error| to_io_error(&error))
+    let (client, request) = request.build_split();
+    let request = request.map_err(|error| to_io_error(&error))?;
+    if let Some(host) = request.url().domain() {
+        names::resolve(host, 0).await?;
+    }
+    client.execute(request).await.map_err(|error| to_io_error(&error))
 }
 
 /// Reads the whole body of a response.

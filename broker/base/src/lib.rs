@@ -21,5 +21,7 @@ pub mod threads;
 pub mod tls;
 pub mod whole_file;
 
+pub use quire_transport::names;
+
 /// The log target of lines that end a warning or an error. `quire dev` shows them, although it hides other INFO lines.
 pub const RESOLVED_TARGET: &str = "quire_broker::findings";

@@ -8,21 +8,22 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use quire_protocol::limits;
 use socket2::{SockRef, TcpKeepalive};
-use tokio::net::{TcpStream, ToSocketAddrs, lookup_host};
+use tokio::net::TcpStream;
 use tokio::time::timeout;
+
+use crate::names;
 
 /// A dead host sends no rejection, so the next address is tried after this time (RFC 8305).
 const NEXT_ADDRESS_DELAY: Duration = Duration::from_millis(250);
 /// The keep-alive probes in the second half of [`limits::TCP_SILENCE_MAX`].
 const PROBES: u32 = 6;
 
-/// Connects to the first address of `name` that responds. The caller bounds the time.
+/// Connects to the first address of `host` that responds. The caller bounds the time.
 ///
 /// # Errors
 /// If the name cannot be resolved, or all its addresses fail.
-pub async fn connect(name: impl ToSocketAddrs) -> io::Result<TcpStream> {
-    let addresses = lookup_host(name).await?.collect();
-    race_addresses(addresses, TcpStream::connect).await
+pub async fn connect(host: &str, port: u16) -> io::Result<TcpStream> {
+    race_addresses(names::resolve(host, port).await?, TcpStream::connect).await
 }
 
 /// Makes the kernel fail the connection after [`limits::TCP_SILENCE_MAX`] without an acknowledgement. For protocols without pings.
@@ -91,7 +92,7 @@ mod tests {
     #[tokio::test]
     async fn probes_and_retransmissions_end_at_the_stated_time() -> io::Result<()> {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
-        let stream = connect(listener.local_addr()?).await?;
+        let stream = connect("127.0.0.1", listener.local_addr()?.port()).await?;
         detect_dead_peer(&stream);
         let socket = SockRef::from(&stream);
         let probing = socket.tcp_keepalive_time()?

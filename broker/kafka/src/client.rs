@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::{Buf, BufMut, BytesMut};
 use kafka_protocol::messages::{ApiVersionsRequest, RequestHeader};
 use kafka_protocol::protocol::{Decodable, Encodable};
+use quire_base::names;
 use quire_protocol::{CollectBTree, limits};
 use rustls::ClientConfig;
 use rustls_pki_types::CertificateDer;
@@ -61,6 +62,8 @@ impl Client {
         tls: Option<Arc<ClientConfig>>,
         login: Option<Login>,
     ) -> Result<Client, ClientError> {
+        // The lookup has its own time limit.
+        names::resolve(host, port).await.map_err(ClientError::Connect)?;
         let connecting = async { Client::start(Stream::connect(host, port, tls).await?, login).await };
         timeout(limits::HELLO_TIME_MAX, connecting).await.map_err(|_| ClientError::Timeout)?
     }

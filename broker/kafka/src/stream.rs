@@ -40,7 +40,7 @@ impl Stream {
         port: u16,
         tls: Option<Arc<ClientConfig>>,
     ) -> Result<Stream, ClientError> {
-        let socket = tcp::connect((host, port)).await.map_err(ClientError::Connect)?;
+        let socket = tcp::connect(host, port).await.map_err(ClientError::Connect)?;
         socket.set_nodelay(true).map_err(ClientError::Connect)?;
         tcp::detect_dead_peer(&socket);
         let socket = BufReader::with_capacity(READ_BUFFER_BYTES, socket);

@@ -28,7 +28,7 @@ pub(super) async fn report_broken_links(view: ClusterView) {
         });
         let mut findings = Vec::new();
         for other in streaks.observe(&failing) {
-            let unresolved = view.peers.find_unresolved_name(other).await;
+            let unresolved = view.peers.find_unresolved_name(other);
             findings.push(describe(view.broker, other, &failing[&other], unresolved));
         }
         view.findings.report(Reporter::Links, findings);

@@ -39,6 +39,8 @@ pub(super) async fn check_data_directory(
 ) -> Result<DirectoryCheck, ClusterError> {
     let (others, entries) = metadata.other_members();
     let others: Vec<_> = others.into_iter().filter(|member| member.broker != broker).collect();
+    // A slow name lookup would use up the search time, and a copy would pass the check.
+    peers.wait_for_lookups(others.iter().map(|member| member.broker)).await;
     let began = Instant::now();
     // If all brokers start at once there is no active controller, and no node starts an election any sooner.
     let search_time = metadata.timing().election_min;

@@ -15,7 +15,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use super::lane::Lane;
-use super::{PeerError, PeersInner, lookup, message};
+use super::{PeerError, PeersInner, message};
 use crate::config::HostPort;
 use crate::tls::peers::{PeerIdentity, RevokedSerials, broker_name};
 
@@ -139,7 +139,7 @@ impl Link {
     }
 
     async fn connect_by_name(&self, shared: &PeersInner, name: HostPort) -> Result<Connection, String> {
-        let found = lookup::resolve_reachable(&name, shared.address.ip()).await?;
+        let found = shared.resolve_reachable(&name).await?;
         let attempts = found.into_iter().map(|address| Box::pin(self.connect_to(shared, address)));
         Ok(select_ok(attempts).await.map_err(|error| format!("{name}: {error}"))?.0)
     }

@@ -2,22 +2,38 @@
 
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
-use quire_protocol::limits;
-use tokio::net::lookup_host;
+use quire_base::tasks::join_all;
+use quire_protocol::{BrokerId, limits};
 
+use super::{Peers, PeersInner};
 use crate::config::HostPort;
 
-/// The addresses of `name` that a socket bound to `own` can reach; at least one.
-pub(super) async fn resolve_reachable(name: &HostPort, own: IpAddr) -> Result<Vec<SocketAddr>, String> {
-    let found = lookup_host((name.host.as_str(), name.port)).await;
-    let found = found.map_err(|error| format!("cannot resolve {name}: {error}"))?;
-    let reachable: Vec<_> =
-        found.filter(|it| can_reach(own, it.ip())).take(limits::PEER_ADDRESSES_MAX).collect();
-    match reachable.is_empty() {
-        true => {
-            Err(format!("{name} has no address that {own} can reach; listen on [::] for both IPv4 and IPv6"))
+impl Peers {
+    /// Waits for the lookups of these brokers' names, so that a short timeout that starts afterwards does not include them.
+    pub(crate) async fn wait_for_lookups(&self, brokers: impl Iterator<Item = BrokerId>) {
+        let names = Vec::from_iter(brokers.filter_map(|broker| self.shared.address_of(broker)));
+        join_all(names.iter().map(|name| self.shared.resolve_reachable(name))).await;
+    }
+
+    /// Returns the host name of the broker's peer address if it cannot be resolved.
+    pub(crate) fn find_unresolved_name(&self, broker: BrokerId) -> Option<String> {
+        let name = self.shared.address_of(broker)?;
+        self.shared.resolver.is_unresolved(&name.host).then_some(name.host)
+    }
+}
+
+impl PeersInner {
+    /// The addresses of `name` that this broker's sockets can reach; at least one.
+    pub(super) async fn resolve_reachable(&self, name: &HostPort) -> Result<Vec<SocketAddr>, String> {
+        let own = self.address.ip();
+        let found = self.resolver.resolve(&name.host, name.port).await;
+        let mut reachable = found.map_err(|error| format!("cannot resolve {name}: {error}"))?;
+        reachable.retain(|address| can_reach(own, address.ip()));
+        reachable.truncate(limits::PEER_ADDRESSES_MAX);
+        if reachable.is_empty() {
+            return Err(format!("{name} has no address that {own} can reach; listen on [::] for both IPv4 and IPv6"));
         }
-        false => Ok(reachable),
+        Ok(reachable)
     }
 }
 

@@ -46,6 +46,7 @@ use quire_protocol::rpc::peer::{self, request, response};
 use quire_protocol::stream::StreamKind;
 use quire_protocol::sync::lock;
 use quire_protocol::{BrokerId, ErrorCode, limits};
+use quire_transport::names::Resolver;
 use tokio::runtime::Handle;
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -149,6 +150,8 @@ struct PeersInner {
     address: SocketAddr,
     /// False on a simulated network, whose addresses the operating system cannot probe.
     has_system_sockets: bool,
+    /// Uses a name's last addresses however old they are, because the certificate shows whether an address leads to the broker.
+    resolver: Resolver,
     paths: Mutex<PathTotals>,
     control: Handle,
     data: Handle,
@@ -208,6 +211,7 @@ impl Peers {
             version: options.version,
             address: endpoint.local_addr().map_err(listening)?,
             has_system_sockets: options.sockets == Sockets::default(),
+            resolver: Resolver::new(Duration::MAX),
             control: options.control,
             data: Handle::current(),
             listening: endpoint,
@@ -298,16 +302,6 @@ impl Peers {
     pub(crate) fn fails_to_reach(&self, broker: BrokerId) -> bool {
         let links = self.shared.links();
         links.links.get(&(broker, Lane::Control, 0)).is_some_and(|link| link.recent_failure().is_some())
-    }
-
-    /// Returns the host name of the broker's peer address if it cannot be resolved.
-    pub(crate) async fn find_unresolved_name(&self, broker: BrokerId) -> Option<String> {
-        let name = self.shared.address_of(broker)?;
-        let found =
-            timeout(limits::PEER_CONNECT_TIME_MAX, tokio::net::lookup_host((name.host.as_str(), name.port)))
-                .await;
-        let is_resolved = found.is_ok_and(|found| found.is_ok());
-        (!is_resolved).then_some(name.host)
     }
 
     /// Returns once the runtime of the control connections has run a task, or has ended.

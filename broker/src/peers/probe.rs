@@ -10,7 +10,7 @@ use tokio::io::Interest;
 use tokio::net::UdpSocket;
 use tokio::time::timeout;
 
-use super::{Peers, lookup};
+use super::Peers;
 
 impl Peers {
     /// Whether the broker's host reports within `time_limit` that nothing listens, at each of the broker's addresses.
@@ -18,7 +18,11 @@ impl Peers {
         let own = self.shared.address.ip();
         let probing = async {
             let name = self.shared.address_of(broker).filter(|_| self.shared.has_system_sockets)?;
-            let addresses = lookup::resolve_reachable(&name, own).await.ok()?;
+            let addresses = self.shared.resolve_reachable(&name).await.ok()?;
+            // The broker may have moved, so a closed port at an old address proves nothing.
+            if self.shared.resolver.is_unresolved(&name.host) {
+                return None;
+            }
             let errors =
                 join_all(addresses.into_iter().map(|to| probe_port(SocketAddr::new(own, 0), to))).await;
             Some(errors.iter().all(|it| matches!(it, Ok(Some(io::ErrorKind::ConnectionRefused)))))

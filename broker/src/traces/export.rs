@@ -122,6 +122,7 @@ async fn export(settings: &ExportSettings, spans: Vec<Span>) -> Result<(), Dropp
     let count = spans.len() as u64;
     let resource = settings.resource.iter().map(|(key, value)| Attribute::text(key, value)).collect();
     let message = Request::new(resource, spans).encode_to_vec();
+    settings.collector.url.wait_for_lookup().await;
     let due = Instant::now() + settings.timeout;
     let mut backoff = BACKOFF.first;
     loop {

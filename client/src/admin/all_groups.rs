@@ -162,6 +162,7 @@ impl Admin {
         bodies: Vec<request::Body>,
     ) -> BoxFuture<'_, Vec<Result<response::Body, Error>>> {
         Box::pin(async move {
+            self.client.metadata().wait_for_lookup(broker).await;
             let send = |body| async move {
                 let answer = async { self.client.metadata().broker(broker).await?.rpc(what, body).await };
                 let timed_out = |_| Error::TimedOut {

@@ -15,6 +15,7 @@ pub(super) async fn with_broker_timeout<T>(
     broker: BrokerId,
     answer: impl Future<Output = T>,
 ) -> Result<T, Duration> {
+    metadata.wait_for_lookup(broker).await;
     tokio::select! {
         biased;
         answer = timeout(PER_BROKER_TIMEOUT, answer) => answer.map_err(|_| PER_BROKER_TIMEOUT),

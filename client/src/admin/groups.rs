@@ -518,9 +518,12 @@ impl Admin {
                 }
             }
             let mut answers: FuturesUnordered<_> = by_leader
-                .into_values()
-                .map(|asked| (Arc::clone(&known), asked))
-                .map(|(known, asked)| async move {
+                .into_iter()
+                .map(|(leader, asked)| (Arc::clone(&known), leader, asked))
+                .map(|(known, leader, asked)| async move {
+                    if let Some(leader) = leader {
+                        self.client.metadata().wait_for_lookup(leader).await;
+                    }
                     let answer =
                         timeout(PER_BROKER_TIMEOUT, self.fetch_progress(&known, &asked, retention)).await;
                     match answer.unwrap_or_else(|_| Err(no_log_error())) {

@@ -22,7 +22,7 @@ use quire_protocol::rpc::control::{self, HelloResponse, request, response};
 use quire_protocol::stream::{PASSWORD_REVOKED, StreamKind};
 use quire_protocol::sync::lock;
 use quire_protocol::{BrokerId, ErrorCode, limits, release};
-use quire_transport::{RecvStream, SendStream};
+use quire_transport::{RecvStream, SendStream, names};
 use tokio::runtime::Handle;
 use tokio::time::timeout;
 
@@ -239,15 +239,8 @@ impl BrokerLink {
             self.connector.reload_profile(&self.config).await;
 
             let unreachable = |why: String| Error::Unreachable { address: self.address.to_string(), why };
-            let resolved = timeout(
-                self.config.connect_timeout,
-                tokio::net::lookup_host((self.address.host.as_str(), self.address.port)),
-            );
-            let remotes: Vec<_> = match resolved.await {
-                Ok(Ok(remotes)) => remotes.collect(),
-                Ok(Err(error)) => return Err(unreachable(error.to_string())),
-                Err(_) => return Err(unreachable("the DNS lookup timed out".into())),
-            };
+            let resolved = names::resolve(&self.address.host, self.address.port).await;
+            let remotes = resolved.map_err(|error| unreachable(error.to_string()))?;
             let attempts = remotes.into_iter().map(|remote| self.establish_at(remote));
             // A broker that rejects the client does so at each of its addresses.
             let first = staggered::first_success(attempts.collect(), |error| !error.is_unreachable()).await;
@@ -521,13 +514,25 @@ impl Brokers {
 
     /// Returns a connection to this broker; `None` if its address is not known.
     pub(crate) async fn broker(&self, id: BrokerId) -> Option<Result<Arc<Connection>, Error>> {
-        let is_it = |link: &&Arc<BrokerLink>| link.is_to_broker(id);
+        Some(self.link_to(id)?.connection().await)
+    }
+
+    /// Waits for the name lookup that a connection to this broker needs, so that a timeout that starts afterwards does not include it.
+    pub(crate) async fn wait_for_lookup(&self, id: BrokerId) {
+        if let Some(link) = self.link_to(id)
+            && link.open_connection().is_none()
+        {
+            names::wait_for_lookup(&link.address.host).await;
+        }
+    }
+
+    fn link_to(&self, id: BrokerId) -> Option<Arc<BrokerLink>> {
         // Prefers the profile's address: the advertised one may be unreachable from here.
-        if let Some(link) = self.profile_links().iter().find(is_it) {
-            return Some(link.connection().await);
+        if let Some(link) = self.profile_links().into_iter().find(|link| link.is_to_broker(id)) {
+            return Some(link);
         }
         let address = lock(&self.addresses).get(&id).cloned()?;
-        Some(self.find_or_add_link(address).connection().await)
+        Some(self.find_or_add_link(address))
     }
 
     /// Returns the number of brokers whose address the cluster has advertised.

@@ -285,6 +285,15 @@ impl Metadata {
         self.connect(id).await.transpose()
     }
 
+    /// Waits for the lookup of the broker's name, unless the broker is connected or fenced.
+    pub(crate) async fn wait_for_lookup(&self, id: BrokerId) {
+        tokio::select! {
+            biased;
+            () = self.brokers.wait_for_lookup(id) => {}
+            () = self.wait_until_fenced(id) => {}
+        }
+    }
+
     /// Connects, but gives up once the broker is fenced, which happens long before the timeout.
     async fn connect(&self, id: BrokerId) -> Option<Result<Arc<Connection>, Error>> {
         tokio::select! {

@@ -15,6 +15,7 @@ mod ciphers;
 mod congestion;
 mod connection;
 mod endpoint;
+pub mod names;
 mod pieces;
 mod poll_on_wake;
 mod readiness;

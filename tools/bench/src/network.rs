@@ -15,8 +15,8 @@ pub async fn is_loopback(addresses: &str) -> bool {
     let Some(first) = Address::parse_list(addresses).ok().and_then(|all| all.into_iter().next()) else {
         return false;
     };
-    let resolved = tokio::net::lookup_host((first.host.as_str(), first.port)).await;
-    resolved.is_ok_and(|mut remotes| remotes.any(is_local))
+    let resolved = quire_base::names::resolve(&first.host, first.port).await;
+    resolved.is_ok_and(|remotes| remotes.into_iter().any(is_local))
 }
 
 /// Returns the MTU of this network namespace's loopback, if Linux reports it.

@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use quire_base::names;
+use quire_base::tasks::join_all;
 use quire_client::acl::{Operation, ResourceType};
 use quire_client::{
     Address, Client, ClientConfig, ConsumeError, DEFAULT_PORT, Error, Profile, ProfileError, SendError,
@@ -39,6 +41,12 @@ pub async fn with_client<T>(
     };
     client.close().await;
     outcome.map_err(|failure| with_profile_hint(choice, failure))
+}
+
+/// Waits for the lookups of the profile's names, so that a timeout that starts afterwards does not include them.
+pub async fn wait_for_lookups(profile: &Profile) {
+    let addresses = Address::parse_list(profile.address()).unwrap_or_default();
+    join_all(addresses.iter().map(|address| names::wait_for_lookup(&address.host))).await;
 }
 
 /// Replaces the advice for a missing topic if it can be undeleted, because a new topic would take its name.

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use quire_protocol::limits;
 use quire_broker::traces::otlp::{KIND_PRODUCER, Span};
 use quire_broker::traces::{Exporter, TraceParent};
 use quire_command::output;
@@ -56,7 +57,7 @@ impl Trace {
         let Some(exporter) = self.exporter else { return };
         self.span.end(has_failed.then_some("not every record was acknowledged"));
         exporter.add(self.span);
-        // Wait longer than the export's own timeout, so that it can report its error.
-        exporter.finish(2 * EXPORT_TIME_MAX).await;
+        // Wait longer than the name lookup and the export's own timeout, so that the export can report its error.
+        exporter.finish(limits::NAME_LOOKUP_TIME_MAX + 2 * EXPORT_TIME_MAX).await;
     }
 }

@@ -12,6 +12,7 @@ use object_store::path::Path;
 use object_store::{
     Certificate, ClientOptions, GetOptions, HeaderValue, ObjectStore, ObjectStoreExt, RetryConfig, RetryError,
 };
+use quire_protocol::limits;
 use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
 
@@ -179,6 +180,8 @@ fn build_store(options: S3Options) -> object_store::Result<AmazonS3> {
         .with_user_agent(HeaderValue::from_static(concat!("quire/", env!("CARGO_PKG_VERSION"))))
         .with_allow_http(options.is_plaintext())
         .with_no_system_certificates(true)
+        // The library counts the name lookup as part of connecting.
+        .with_connect_timeout(limits::NAME_LOOKUP_TIME_MAX)
         .with_timeout_disabled();
     for authority in &options.authorities {
         client = client.with_root_certificate(Certificate::from_der(authority)?);

@@ -7,6 +7,7 @@ use std::time::Duration;
 use prost::Message;
 use quinn::crypto::rustls::QuicClientConfig;
 use quinn::{ClientConfig, Connection, ConnectionError, VarInt};
+use quire_base::names;
 use quire_base::random::random;
 use quire_protocol::rpc::PROTOCOL_VERSION;
 use quire_protocol::rpc::join::{Admission, JoinRequest, JoinResponse, join_response};
@@ -16,7 +17,6 @@ use quire_protocol::{BrokerId, ErrorCode, command, limits};
 use rustls::{CertificateError, Error, RootCertStore};
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
-use tokio::net::lookup_host;
 use tokio::time::timeout;
 
 use super::admit::{encode_frame, read_frame, refusal_code};
@@ -106,8 +106,8 @@ pub(crate) async fn join_with_token(options: JoinOptions) -> Result<Admission, J
 
 /// Resolves a broker's host name to at most four addresses.
 pub(super) async fn resolve_host(at: &HostPort) -> Result<Vec<SocketAddr>, JoinError> {
-    match lookup_host((at.host.as_str(), at.port)).await {
-        Ok(found) => Ok(found.take(4).collect()),
+    match names::resolve(&at.host, at.port).await {
+        Ok(found) => Ok(found.into_iter().take(4).collect()),
         Err(error) => Err(JoinError::Unreachable { at: at.to_string(), why: error.to_string() }),
     }
 }

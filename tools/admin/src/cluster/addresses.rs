@@ -4,15 +4,16 @@
 //! A Kafka listener that works on no broker gets only a note.
 
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use quire_base::{names, tcp};
 use quire_broker::KafkaProbe;
 use quire_broker::config::HostPort;
 use quire_client::{Broker, BrokerId, BrokerState, ClusterReport, Finding, Severity};
 use quire_command::failure::describe_io;
-use tokio::net::{TcpStream, UdpSocket, lookup_host};
+use tokio::net::UdpSocket;
 use tokio::time::timeout;
 
 const CONNECT_TIME_MAX: Duration = Duration::from_secs(2);
@@ -183,9 +184,10 @@ impl Advertised<'_> {
     }
 
     async fn connect(&self) -> Result<(), String> {
-        let address = (self.host, self.port);
+        // The lookup has its own time limit.
+        let resolved = names::resolve(self.host, self.port).await.map_err(|error| describe_io(&error))?;
         let tcp = async {
-            match timeout(CONNECT_TIME_MAX, TcpStream::connect(address)).await {
+            match timeout(CONNECT_TIME_MAX, tcp::connect(self.host, self.port)).await {
                 Ok(connected) => connected.map(drop).map_err(|error| describe_io(&error)),
                 Err(_) => Err("the address does not answer".to_owned()),
             }
@@ -195,7 +197,7 @@ impl Advertised<'_> {
         }
 
         // Native clients need only one of the two transports.
-        let quic = timeout(CONNECT_TIME_MAX, probe_quic(address));
+        let quic = timeout(CONNECT_TIME_MAX, probe_quic(&resolved));
         tokio::pin!(tcp, quic);
         tokio::select! {
             connected = &mut tcp => if connected.is_ok() || matches!(quic.await, Ok(Ok(()))) { Ok(()) } else { connected },
@@ -205,8 +207,8 @@ impl Advertised<'_> {
 }
 
 /// Returns when a QUIC server has answered a packet of a reserved version, which needs no login (RFC 9000, section 6).
-async fn probe_quic(address: (&str, u16)) -> io::Result<()> {
-    let target = lookup_host(address).await?.next().ok_or(io::ErrorKind::NotFound)?;
+async fn probe_quic(addresses: &[SocketAddr]) -> io::Result<()> {
+    let target = addresses.first().ok_or(io::ErrorKind::NotFound)?;
     let socket = UdpSocket::bind(if target.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" }).await?;
     socket.connect(target).await?;
 

@@ -132,6 +132,7 @@ async fn write_profile(choice: &ClusterChoice, data: &Path, args: &ProfileArgs) 
         Some(address) => profile.at(format!("quire://{}", address.trim_start_matches("quire://"))),
         None => profile,
     };
+    connect::wait_for_lookups(&profile).await;
     let profile = match timeout(
         RESPONSE_TIMEOUT,
         fetch_broker_addresses(&choice.with_transport(profile.clone())),

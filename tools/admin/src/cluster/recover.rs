@@ -7,6 +7,7 @@ use std::time::Duration;
 use clap::Args;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use quire_base::names::timeout_after_lookup;
 use quire_broker::DataDirectoryError;
 use quire_broker::recovery::{LostBroker, RecoveredTopic, Recovery, RecoveryError};
 use quire_client::{Client, Profile};
@@ -18,7 +19,6 @@ use quire_command::output::{self, Align, Palette, Table, counted, thousands};
 use quire_command::time;
 use quire_storage::disk::OsDisk;
 use serde::Serialize;
-use tokio::time::timeout;
 
 use crate::question;
 
@@ -118,7 +118,7 @@ async fn find_live_broker<'a>(dir: &Path, recovery: &'a Recovery) -> Option<&'a 
         (described.ok()?.cluster_id == recovery.cluster_id()).then_some(broker)
     };
     let mut pending: FuturesUnordered<_> =
-        recovery.lost_brokers().iter().map(|broker| timeout(RESPONSE_TIMEOUT, ask(broker))).collect();
+        recovery.lost_brokers().iter().map(|broker| timeout_after_lookup(&broker.host, RESPONSE_TIMEOUT, ask(broker))).collect();
     while let Some(response) = pending.next().await {
         if let Ok(Some(broker)) = response {
             return Some(broker);

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use futures_util::future::join_all;
+use quire_base::names::timeout_after_lookup;
 use quire_base::tls::read_certificates;
 use quire_broker::KafkaProbe;
 use quire_broker::config::{HostPort, KafkaSecurity};
@@ -19,7 +20,6 @@ use quire_command::flags::{JsonArg, path_parser};
 use quire_command::output;
 use quire_protocol::pem;
 use serde_json::json;
-use tokio::time::timeout;
 
 use crate::user::password;
 use snippets::Library;
@@ -135,7 +135,7 @@ async fn warn_if_plaintext(args: &ConfigArgs) {
         return;
     }
     let listener = &args.target.listener;
-    if let Ok(Ok(_)) = timeout(BROKER_LIST_TIMEOUT, KafkaProbe::default().look(listener)).await {
+    if let Ok(Ok(_)) = timeout_after_lookup(&listener.host, BROKER_LIST_TIMEOUT, KafkaProbe::default().look(listener)).await {
         output::note(&format!(
             "warning: {listener} has neither TLS nor logins, so these settings fail there"
         ));
@@ -151,7 +151,7 @@ async fn bootstrap_servers(choice: &ClusterChoice, args: &ConfigArgs) -> Result<
     } else {
         let mut probe = args.target.build_probe(choice, || args.password.read_existing())?;
         probe.add_system_roots();
-        let view = timeout(BROKER_LIST_TIMEOUT, probe.look(first)).await;
+        let view = timeout_after_lookup(&first.host, BROKER_LIST_TIMEOUT, probe.look(first)).await;
         view.unwrap_or_else(|_| Err("no answer".into())).map_err(with_cluster_flags)
     };
     let mut servers = vec![first.to_string()];
