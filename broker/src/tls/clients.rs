@@ -9,7 +9,7 @@ use std::sync::Arc;
 use arc_swap::ArcSwap;
 use quinn::crypto::rustls::{HandshakeData, QuicServerConfig};
 use quire_protocol::stream::{ALPN_CLIENT, ALPN_JOIN, ALPN_PASSWORD};
-use rustls::SignatureScheme;
+use rustls::{DistinguishedName, SignatureScheme};
 use rustls::client::ResolvesClientCert;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
@@ -52,9 +52,11 @@ fn build_configs(
     certificate: Arc<BrokerCertificate>,
     refusal: Option<RefusalSlot>,
 ) -> Result<ServerConfigs, TlsError> {
+    // A native client has only one certificate, so the names of the authorities would only lengthen the handshake.
+    let verifier = build_verifier(Arc::clone(&trust), false, refusal, Vec::new());
     let mut config = rustls::ServerConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&rustls::version::TLS13])?
-        .with_client_cert_verifier(build_verifier(Arc::clone(&trust), false, refusal))
+        .with_client_cert_verifier(verifier)
         .with_cert_resolver(Arc::new(CertificateResolver { trust, certificate }));
     config.alpn_protocols = vec![ALPN_CLIENT.to_vec(), ALPN_PASSWORD.to_vec()];
     config.max_early_data_size = 0;
@@ -76,8 +78,9 @@ pub(super) fn build_verifier(
     trust: Arc<Trust>,
     is_mandatory: bool,
     refusal: Option<RefusalSlot>,
+    authority_names: Vec<DistinguishedName>,
 ) -> Arc<Verifier> {
-    Verifier::with_refusal_slot(is_mandatory, refusal, move |chain| {
+    Verifier::of_clients(is_mandatory, refusal, authority_names, move |chain| {
         trust.verify_client(chain.leaf, chain.intermediates, chain.now).map(drop)
     })
 }

@@ -22,7 +22,11 @@ pub(crate) fn server_config(
         .with_safe_default_protocol_versions()
         .expect("there are suites for both versions");
     let builder = match refusal {
-        Some(_) => builder.with_client_cert_verifier(build_verifier(Arc::clone(trust), true, refusal)),
+        Some(_) => {
+            // Java chooses among the keys of its keystore by these names.
+            let names = trust.client_authority_names();
+            builder.with_client_cert_verifier(build_verifier(Arc::clone(trust), true, refusal, names))
+        }
         None => builder.with_no_client_auth(),
     };
     let mut config = builder.with_cert_resolver(Arc::new(CertificateResolver {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use rustls::{CertificateError, Error};
+use rustls::{CertificateError, DistinguishedName, Error};
 use rustls_pki_types::{CertificateDer, UnixTime};
 
 use super::authority::RENEWAL_GRACE;
@@ -12,6 +12,9 @@ use super::external::External;
 use super::issuers::{Issuers, TlsError};
 use super::parsed::CertificateInfo;
 use super::signer::Authorities;
+
+/// Java refuses a handshake message of more than 32 KiB.
+const AUTHORITY_NAMES_BYTES_MAX: usize = 30_000;
 
 /// The trusted authorities for brokers and for clients.
 #[derive(Debug)]
@@ -47,6 +50,16 @@ impl Trust {
         Ok(())
     }
 
+    /// Returns the names of all authorities whose client certificates are accepted, the cluster's included.
+    ///
+    /// Returns no names if they do not fit in a handshake, because clients withhold a certificate whose authority is missing from a list.
+    pub(super) fn client_authority_names(&self) -> Vec<DistinguishedName> {
+        let mut names = self.of_clients.load().roots.subjects();
+        names.extend(self.external.load().client_issuers.iter().flat_map(|issuers| issuers.roots.subjects()));
+        let bytes: usize = names.iter().map(|name| size_of::<u16>() + name.as_ref().len()).sum();
+        if bytes > AUTHORITY_NAMES_BYTES_MAX { Vec::new() } else { names }
+    }
+
     /// Verifies a client's chain. Only a handshake proves that the client has the key.
     pub(crate) fn verify_client(
         &self,
@@ -65,5 +78,24 @@ impl Trust {
         let external = self.external.load();
         external.client_issuers.as_ref().ok_or(refused)?.verifier.verify_client_cert(leaf, rest, now)?;
         Ok(VerifiedClient { principal: external.principal(&certificate), certificate, is_external: true })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::authority::Authority;
+    use super::*;
+
+    #[test]
+    fn the_cluster_authority_is_named_beside_the_external_ones_unless_the_list_is_too_long() {
+        let [own, company] = [(); 2].map(|()| Authority::create().expect("made").pem);
+        let trust = Trust::new(&own).expect("usable");
+        let count_names = |copies| {
+            let mut external = External::default();
+            external.client_issuers = Issuers::new(&company.repeat(copies)).ok();
+            trust.external.store(Arc::new(external));
+            trust.client_authority_names().len()
+        };
+        assert_eq!([0, 1, 2000].map(count_names), [1, 2, 0]);
     }
 }

@@ -41,6 +41,7 @@ pub(crate) struct Verifier {
     check: Box<ChainCheck>,
     /// Set if the verifier serves one client's connection.
     refusal: Option<RefusalSlot>,
+    authority_names: Vec<DistinguishedName>,
 }
 
 impl Verifier {
@@ -49,17 +50,19 @@ impl Verifier {
         is_mandatory: bool,
         check: impl Fn(PresentedChain<'_>) -> Result<(), Error> + Send + Sync + 'static,
     ) -> Arc<Verifier> {
-        Verifier::with_refusal_slot(is_mandatory, None, check)
+        Verifier::of_clients(is_mandatory, None, Vec::new(), check)
     }
 
-    /// Like [`Verifier::new`], but explains the refusal of a client's certificate in `refusal`.
-    pub(crate) fn with_refusal_slot(
+    /// Like [`Verifier::new`], but explains the refusal of a client's certificate in `refusal`, and lists `authority_names` in the
+    /// request for a certificate. Without names, a client sends any certificate that it has.
+    pub(crate) fn of_clients(
         is_mandatory: bool,
         refusal: Option<RefusalSlot>,
+        authority_names: Vec<DistinguishedName>,
         check: impl Fn(PresentedChain<'_>) -> Result<(), Error> + Send + Sync + 'static,
     ) -> Arc<Verifier> {
         let algorithms = provider().signature_verification_algorithms;
-        Arc::new(Verifier { algorithms, is_mandatory, check: Box::new(check), refusal })
+        Arc::new(Verifier { algorithms, is_mandatory, check: Box::new(check), refusal, authority_names })
     }
 
     fn note_refusal(&self, leaf: &CertificateDer<'_>, intermediates: &[CertificateDer<'_>], error: &Error) {
@@ -105,9 +108,8 @@ impl ClientCertVerifier for Verifier {
         self.is_mandatory
     }
 
-    /// Returns no hints, so that clients send whichever certificate they have.
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        &[]
+        &self.authority_names
     }
 
     fn verify_client_cert(
