@@ -141,10 +141,11 @@ fn throttle_entries(image: &Image, broker: Option<BrokerId>) -> [ConfigEntry; 3]
             _ => "Kept and shown; it has no effect.",
         };
         let mut entry = new_entry(name, i64::MAX.to_string(), ConfigType::Long, SOURCE_DEFAULT, doc);
-        let own = broker.and_then(|id| image.throttle_rate(Some(id), name)).map(|rate| (rate, SOURCE_BROKER));
-        if let Some((rate, source)) = own.or_else(|| Some((image.throttle_rate(None, name)?, SOURCE_CLUSTER)))
-        {
-            entry.override_value(rate.to_string(), source);
+        if let Some(rate) = image.throttle_rate(None, name) {
+            entry.override_value(rate.to_string(), SOURCE_CLUSTER);
+        }
+        if let Some(rate) = broker.and_then(|id| image.throttle_rate(Some(id), name)) {
+            entry.override_value(rate.to_string(), SOURCE_BROKER);
         }
         entry
     })
@@ -217,5 +218,5 @@ fn new_entry(
     source: i8,
     doc: &'static str,
 ) -> ConfigEntry {
-    ConfigEntry { name, value, source, kind, doc, overridden: None }
+    ConfigEntry { name, value, source, kind, doc, overridden: Vec::new() }
 }

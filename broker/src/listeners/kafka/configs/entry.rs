@@ -29,8 +29,8 @@ pub(in crate::listeners::kafka) struct ConfigEntry {
     pub source: i8,
     pub(super) kind: ConfigType,
     pub(super) doc: &'static str,
-    /// The built-in default, if the value was set.
-    pub(super) overridden: Option<String>,
+    /// The values that `value` overrides, each with its source. The built-in default is the first.
+    pub(super) overridden: Vec<(String, i8)>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -52,7 +52,7 @@ impl ConfigEntry {
     }
 
     pub(super) fn override_value(&mut self, value: String, source: i8) {
-        self.overridden = Some(std::mem::replace(&mut self.value, value));
+        self.overridden.push((std::mem::replace(&mut self.value, value), self.source));
         self.source = source;
     }
 }
@@ -93,7 +93,7 @@ pub(in crate::listeners::kafka) fn topic_entries(topic: &Topic) -> Vec<ConfigEnt
             source: SOURCE_DEFAULT,
             kind: ConfigType::of(values),
             doc: key.doc,
-            overridden: None,
+            overridden: Vec::new(),
         };
         match topic.notes.inert.get(key.name) {
             Some(value) if topic.notes.inherited.contains(key.name) => {
@@ -107,6 +107,17 @@ pub(in crate::listeners::kafka) fn topic_entries(topic: &Topic) -> Vec<ConfigEnt
         entries.push(entry);
     }
     entries.sort_by_key(|entry| entry.name);
+    entries
+}
+
+/// Like [`topic_entries`], but a topic's own value also overrides the cluster's default.
+pub(super) fn topic_entries_with_defaults(topic: &Topic, defaults: &TopicDefaults) -> Vec<ConfigEntry> {
+    let mut entries = topic_entries(topic);
+    for entry in entries.iter_mut().filter(|entry| entry.source == SOURCE_TOPIC) {
+        if let Some(default) = defaults.0.get(entry.name) {
+            entry.overridden.push((kafka::describe(entry.name, default), SOURCE_CLUSTER));
+        }
+    }
     entries
 }
 
@@ -129,7 +140,7 @@ pub(super) fn effective_entries(
             None => ConfigType::Text,
         },
         doc: key.doc,
-        overridden: is_set(name).then(|| kafka::describe(name, &default)),
+        overridden: Vec::from_iter(is_set(name).then(|| (kafka::describe(name, &default), SOURCE_DEFAULT))),
     });
     entries.collect()
 }

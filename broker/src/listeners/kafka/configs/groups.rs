@@ -20,7 +20,7 @@ pub(super) fn group_entries(settings: Vec<DescribedSetting>) -> Vec<ConfigEntry>
         source: if is_set { SOURCE_GROUP } else { SOURCE_DEFAULT },
         kind: if key.name == keys::RACK_TAGS { ConfigType::List } else { ConfigType::of(key.values) },
         doc: key.effect.unwrap_or(NO_EFFECT),
-        overridden: is_set.then(|| key.default.to_owned()),
+        overridden: Vec::from_iter(is_set.then(|| (key.default.to_owned(), SOURCE_DEFAULT))),
     });
     entries.collect()
 }

@@ -24,7 +24,7 @@ use super::errors::{self, Failure};
 use crate::handlers::{describe, group_config};
 pub(super) use alter::{alter_configs, alter_incrementally};
 pub(super) use entry::topic_entries;
-use entry::{BROKER, ConfigEntry, GROUP, SOURCE_DEFAULT, TOPIC};
+use entry::{BROKER, ConfigEntry, GROUP, TOPIC};
 
 /// Handles DescribeConfigs, with one result for each distinct resource.
 pub(super) fn describe(client: &Client, request: DescribeConfigsRequest) -> DescribeConfigsResponse {
@@ -113,7 +113,8 @@ fn resource_entries(
     match resource.resource_type {
         TOPIC if check_topic_name(name).is_err() => Err(entry::invalid_topic_error()),
         TOPIC => {
-            image.topic_named(name).map(|topic| topic_entries(topic)).ok_or_else(entry::unknown_topic_error)
+            let topic = image.topic_named(name).ok_or_else(entry::unknown_topic_error)?;
+            Ok(entry::topic_entries_with_defaults(topic, image.topic_defaults()))
         }
         GROUP => Ok(groups::group_entries(group_config::describe(&client.caller, name)?)),
         BROKER => brokers::broker_entries(client, &image, name),
@@ -134,7 +135,7 @@ fn encode_entry(entry: ConfigEntry, request: &DescribeConfigsRequest) -> Describ
     let mut synonyms = Vec::new();
     if request.include_synonyms {
         synonyms.push(synonym(entry.value.clone(), entry.source));
-        synonyms.extend(entry.overridden.map(|default| synonym(default, SOURCE_DEFAULT)));
+        synonyms.extend(entry.overridden.into_iter().rev().map(|(value, source)| synonym(value, source)));
     }
     DescribeConfigsResourceResult::default()
         .with_name(entry.name.into())
