@@ -403,7 +403,7 @@ pub const AUDIT_RETENTION_DEFAULT: Duration = Duration::from_secs(90 * 24 * 3600
 pub const AUDIT_RETENTION_MIN: Duration = Duration::from_secs(7 * 24 * 3600);
 /// A user's last-seen time is recorded at most this often.
 pub const USER_SEEN_INTERVAL: Duration = Duration::from_secs(3600);
-/// Warnings start this long before a certificate expires.
+/// Warnings start at most this long before a certificate expires.
 pub const CERTIFICATE_WARNING_TIME: Duration = Duration::from_secs(30 * 24 * 3600);
 /// Most join tokens that a cluster stores, including used ones until they expire.
 pub const TOKENS_MAX: usize = 1024;

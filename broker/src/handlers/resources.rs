@@ -15,6 +15,7 @@ use super::holes::hole_findings;
 use crate::findings::{Finding, Reporter, RoundedDuration};
 use crate::health_checks::Check;
 use crate::process;
+use crate::tls::expiry::{CertificateRole, Expiries};
 
 /// The maximum number of users that one health warning names.
 const REPORTED_USERS_MAX: usize = 5;
@@ -30,7 +31,7 @@ pub(crate) fn update_findings(context: &Context, disk: Option<DiskSpace>) {
     let broker = context.identity.broker;
     let image = context.metadata.image();
     let now = context.clock.now().wall;
-    let expiry = context.features.certificates.expiry();
+    let expiries = context.features.certificates.expiries();
     let longest =
         context.partitions.open_handles().iter().map(|it| (it.reader().segment_count(), it.id())).max();
     let is_full = context.partitions.health().write_blocker() == Some(WriteBlocker::DiskFull);
@@ -40,19 +41,13 @@ pub(crate) fn update_findings(context: &Context, disk: Option<DiskSpace>) {
         disk.and_then(|disk| disk_finding(broker, disk)),
         is_full.then(|| full_disk_finding(broker)),
         longest.and_then(|(segments, id)| segments_finding(&image.partition_name(id), segments)),
-        expiry.broker.and_then(|end| expiry_warning(now, end)).map(|when| Finding {
-            summary: format!("the certificate of broker {broker} was not renewed"),
-            detail: sentence!(
-                "it {when}; replace tls.certificate if that is set, or else see the broker's log"
-            ),
-            check: Check::CertificateNotRenewed,
-        }),
     ];
+    findings.extend(certificate_findings(broker, &expiries, now).map(Some));
     findings.extend(hole_findings(broker, &image, &context.partitions.holes()).into_iter().map(Some));
     if context.cluster.is_controller() {
-        findings.push(expiry.authority.and_then(|end| expiry_warning(now, end)).map(|when| Finding {
+        findings.push(expiries.find_overdue(CertificateRole::Authority, now).map(|authority| Finding {
             summary: "the cluster's certificate authority must be rotated".to_owned(),
-            detail: sentence!("it {when}; see '{}'", command!("cluster authority show")),
+            detail: sentence!("it {}; see '{}'", describe_expiry(now, authority.expires_at), command!("cluster authority show")),
             check: Check::AuthorityExpiring,
         }));
         findings.push(users_finding(now, user_expiries(&image)));
@@ -109,12 +104,36 @@ fn segments_finding(partition: &str, segments: usize) -> Option<Finding> {
     })
 }
 
+/// Omits the cluster's authority, which only the controller reports.
+fn certificate_findings(broker: BrokerId, expiries: &Expiries, now: Timestamp) -> impl Iterator<Item = Finding> {
+    CertificateRole::ALL.into_iter().filter_map(move |role| {
+        let overdue = expiries.find_overdue(role, now)?;
+        let (subject, when) = (&overdue.subject, describe_expiry(now, overdue.expires_at));
+        let (what, detail) = match role {
+            CertificateRole::Broker => {
+                ("the certificate", sentence!("it {when}; replace tls.certificate if that is set, or else see the broker's log"))
+            }
+            CertificateRole::Issuer => (
+                "an issuer in the certificate chain",
+                sentence!("\"{subject}\" {when}, and clients refuse an expired chain; replace tls.certificate with a current chain"),
+            ),
+            CertificateRole::ClientAuthority => (
+                "a client authority",
+                sentence!("\"{subject}\" {when}; replace it in tls.client_authorities, or remove it if no client uses it"),
+            ),
+            CertificateRole::Authority => return None,
+        };
+        Some(Finding { summary: format!("{what} of broker {broker} was not renewed"), detail, check: Check::CertificateNotRenewed })
+    })
+}
+
 /// Only a warning, because a user that has not renewed may no longer be in use.
 fn users_finding(now: Timestamp, mut users: Vec<(Timestamp, &str)>) -> Option<Finding> {
     users.sort_unstable_by_key(|(end, name)| (*end <= now, *end, *name));
     let due: Vec<_> = users
         .iter()
-        .filter_map(|(end, name)| Some(format!("{name} {}", expiry_warning(now, *end)?)))
+        .filter(|(end, _)| end.0.saturating_sub(now.0) <= limits::CERTIFICATE_WARNING_TIME.as_millis() as i64)
+        .map(|(end, name)| format!("{name} {}", describe_expiry(now, *end)))
         .collect();
     let (named, others) = due.split_at(due.len().min(REPORTED_USERS_MAX));
     let more = if others.is_empty() { String::new() } else { format!(", and {} more", others.len()) };
@@ -125,11 +144,10 @@ fn users_finding(now: Timestamp, mut users: Vec<(Timestamp, &str)>) -> Option<Fi
     })
 }
 
-fn expiry_warning(now: Timestamp, end: Timestamp) -> Option<String> {
+fn describe_expiry(now: Timestamp, end: Timestamp) -> String {
     match u64::try_from(end.0.saturating_sub(now.0)).map(Duration::from_millis) {
-        Ok(left) => (left <= limits::CERTIFICATE_WARNING_TIME)
-            .then(|| format!("expires in {}", RoundedDuration(left))),
-        Err(_) => Some("has expired".to_owned()),
+        Ok(left) => format!("expires in {}", RoundedDuration(left)),
+        Err(_) => "has expired".to_owned(),
     }
 }
 

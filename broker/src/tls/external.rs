@@ -13,6 +13,7 @@ use rustls::sign::CertifiedKey;
 use rustls_pki_types::{CertificateDer, ServerName};
 
 use super::certificates::CertificatesError;
+use super::expiry::{CertificateRole, Expiry};
 use super::issuers::{Issuers, provider};
 use super::mapping_rules::MappingRules;
 use super::parsed::CertificateInfo;
@@ -55,6 +56,8 @@ pub(crate) struct External {
     /// The roots among them that are not part of the chain. Clients learn them before a certificate of theirs is presented.
     pub(crate) next_roots_pem: String,
     pub(super) client_issuers: Option<Issuers>,
+    /// Covers the chain that is presented, and the client authorities.
+    pub(super) expiries: Vec<Expiry>,
     principal: PrincipalRule,
     mapping_rules: Option<MappingRules>,
 }
@@ -79,6 +82,9 @@ impl External {
             let next_roots = Bundle::from_der(&chain).unused_roots();
             chain.retain(|der| !next_roots.contains(der));
             external.next_roots_pem = next_roots.to_pem();
+            let leaf = CertificateInfo::from_der(&chain[0]);
+            external.expiries.extend(leaf.map(|leaf| Expiry::new(CertificateRole::Broker, &leaf)));
+            external.expiries.extend(Expiry::of_authorities(CertificateRole::Issuer, &chain[1..]));
 
             let certified = CertifiedKey::from_der(chain, read_file(key, read_key)?, &provider());
             let why = format!(
@@ -88,7 +94,9 @@ impl External {
             external.identity = Some(Arc::new(certified.map_err(|_| unusable_file_error(key, &why))?));
         }
         if let Some(path) = &files.client_authorities {
-            let issuers = Issuers::new(&to_pem(&read_file(path, read_certificates)?));
+            let authorities = read_file(path, read_certificates)?;
+            external.expiries.extend(Expiry::of_authorities(CertificateRole::ClientAuthority, &authorities));
+            let issuers = Issuers::new(&to_pem(&authorities));
             external.client_issuers =
                 Some(issuers.map_err(|_| unusable_file_error(path, "a certificate in it is damaged"))?);
         }
@@ -120,6 +128,10 @@ impl External {
                 "tls.certificate has expired or is not valid yet, so clients refuse it: replace the file"
                     .to_owned(),
             );
+        }
+        let issuers = self.expiries.iter().filter(|expiry| expiry.role == CertificateRole::Issuer);
+        for Expiry { subject, .. } in issuers.filter(|issuer| issuer.expires_at < now) {
+            warnings.push(format!("the issuer \"{subject}\" in tls.certificate has expired, so clients refuse the chain: replace the file"));
         }
 
         let chain = Bundle::from_der(&identity.cert);

@@ -8,11 +8,12 @@ use quire_engine::controller::Request;
 use quire_engine::controller::image::logins::LoginRequest;
 use quire_host::clock::SystemClock;
 use quire_host::metadata_log::Metadata;
-use quire_protocol::{ErrorCode, Timestamp, command};
+use quire_protocol::{ErrorCode, command};
 use quire_shard::error::RequestError;
 
 use super::authority::{PublicKey, Subject};
 use super::clients::BrokerCertificate;
+use super::expiry::{CertificateRole, Expiries, Expiry};
 use super::issuers::TlsError;
 use super::member::BrokerCredentials;
 use super::parsed::CertificateInfo;
@@ -46,13 +47,6 @@ pub(crate) struct SignedCert {
     pub(crate) authority_pem: String,
 }
 
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Expiry {
-    /// The earliest expiry among the certificates that this broker presents.
-    pub(crate) broker: Option<Timestamp>,
-    pub(crate) authority: Option<Timestamp>,
-}
-
 impl Tls {
     pub(crate) fn new(member: &BrokerCredentials) -> Result<Tls, TlsError> {
         Ok(Tls {
@@ -68,16 +62,13 @@ impl Certificates {
         Authorities::of(&self.metadata.image())
     }
 
-    pub(crate) fn expiry(&self) -> Expiry {
+    pub(crate) fn expiries(&self) -> Expiries {
         let member = self.member.load();
-        let shown = [
-            CertificateInfo::from_pem(&member.broker.certificate_pem),
-            self.tls.trust.external.load().certificate(),
-        ];
-        Expiry {
-            broker: shown.iter().flatten().map(|certificate| certificate.expires_at).min(),
-            authority: CertificateInfo::from_pem(&member.authority_pem).map(|authority| authority.expires_at),
+        let mut expiries = self.tls.trust.external.load().expiries.clone();
+        for (role, pem) in [(CertificateRole::Broker, &member.broker.certificate_pem), (CertificateRole::Authority, &member.authority_pem)] {
+            expiries.extend(CertificateInfo::from_pem(pem).map(|certificate| Expiry::new(role, &certificate)));
         }
+        Expiries(expiries)
     }
 
     /// Returns the roots for clients: the cluster's authorities, and the issuers of an external certificate.

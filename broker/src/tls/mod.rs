@@ -3,6 +3,7 @@
 pub(crate) mod authority;
 pub(crate) mod certificates;
 pub(crate) mod clients;
+pub(crate) mod expiry;
 pub(crate) mod external;
 mod folder;
 pub(crate) mod issuers;

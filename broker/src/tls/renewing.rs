@@ -14,7 +14,7 @@ use quire_base::tasks::blocking;
 use quire_engine::controller::Image;
 use quire_host::clock::Clock;
 use quire_protocol::rpc::peer::RenewRequest;
-use quire_protocol::{BrokerId, command, limits};
+use quire_protocol::BrokerId;
 
 use super::authority::{self, PublicKey, Subject};
 use super::certificates::{ADMINISTRATOR, Identity};
@@ -74,7 +74,7 @@ impl<S: RemoteSigner> CertificateRenewal<S> {
 
     /// Runs every renewal step once. A step that fails keeps its previous state.
     pub(crate) async fn run_once(&mut self) {
-        let done = [self.renew().await, self.store().await, self.reload_files().await, self.check_expiry()];
+        let done = [self.renew().await, self.store().await, self.reload_files().await];
         let errors: Vec<_> =
             done.into_iter().filter_map(Result::err).map(|error| error.to_string()).collect();
         for why in errors.iter().filter(|why| !self.errors.contains(why)) {
@@ -162,23 +162,6 @@ impl<S: RemoteSigner> CertificateRenewal<S> {
             };
             let external = blocking(move || External::load(&files).inspect(warn_if_new)).await?;
             self.certificates.tls.trust.external.store(Arc::new(external));
-        }
-        Ok(())
-    }
-
-    fn check_expiry(&self) -> Result<(), Failure> {
-        let expiry = self.certificates.expiry();
-        let now = authority::now();
-        let soon = now.0 + limits::CERTIFICATE_WARNING_TIME.as_millis() as i64;
-        if expiry.broker.is_some_and(|at| at.0 < soon) {
-            return Err("tls.certificate expires within 30 days, or has expired: replace the file".into());
-        }
-        if expiry.authority.is_some_and(|at| at.0 < soon) {
-            return Err(format!(
-                "the authority expires within 30 days, or has expired: see '{}'",
-                command!("cluster authority show")
-            )
-            .into());
         }
         Ok(())
     }

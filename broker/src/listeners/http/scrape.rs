@@ -16,6 +16,7 @@ use quire_protocol::{Timestamp, limits};
 use quire_shard::PartitionState;
 use quire_storage::LogReader;
 
+use crate::tls::expiry::{CertificateRole, Expiries};
 use crate::findings::Finding;
 use crate::handlers::context::Context;
 use crate::handlers::findings;
@@ -128,14 +129,27 @@ fn write_broker_metrics(page: &mut Page, context: &Context) {
     }
     let limit = context.settings.cluster.round_trip_max.as_secs_f64();
     page.add_scalar("quire_peer_round_trip_limit_seconds", "The setting cluster.round_trip_ms_max.", limit);
-    let expiry = context.features.certificates.expiry();
+    write_certificates(page, &context.features.certificates.expiries());
+}
+
+fn write_certificates(page: &mut Page, expiries: &Expiries) {
     let mut family = page.add_family(
         "quire_certificate_expiry_seconds",
-        "When the certificate of the broker or the authority expires, since 1970.",
+        "When the first certificate of a kind expires, since 1970: broker, issuer, client_authority or authority.",
     );
-    for (certificate, end) in [("broker", expiry.broker), ("authority", expiry.authority)] {
-        if let Some(end) = end {
-            family.add(&[("certificate", &certificate)], end.0 / 1000);
+    for role in CertificateRole::ALL {
+        if let Some(at) = expiries.expires_at(role) {
+            family.add(&[("certificate", &role.label())], at.0 / 1000);
+        }
+    }
+
+    let mut family = page.add_family(
+        "quire_certificate_overdue_seconds",
+        "When the renewal of the first certificate of a kind becomes overdue, since 1970.",
+    );
+    for role in CertificateRole::ALL {
+        if let Some(at) = expiries.overdue_at(role) {
+            family.add(&[("certificate", &role.label())], at.0 / 1000);
         }
     }
 }

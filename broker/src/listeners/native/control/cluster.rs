@@ -20,6 +20,7 @@ use quire_protocol::{BrokerId, CollectBTree, PartitionIndex};
 use quire_shard::error::Result;
 
 use super::values::{broker_ids, encode_partition};
+use crate::tls::expiry::CertificateRole;
 use crate::config::KafkaSecurity;
 use crate::findings::{Finding, event_detail};
 use crate::handlers::caller::Caller;
@@ -230,14 +231,15 @@ pub(super) async fn reassign(caller: &Caller, request: ReassignRequest) -> Resul
 }
 
 fn broker_details(context: &Context, disk: DiskSpace) -> control::BrokerDetails {
-    let expiry = context.features.certificates.expiry();
+    let expiries = context.features.certificates.expiries();
+    let chain = [CertificateRole::Broker, CertificateRole::Issuer].into_iter();
     control::BrokerDetails {
         version: env!("CARGO_PKG_VERSION").to_owned(),
         disk_size_bytes: disk.size_bytes,
         disk_free_bytes: disk.free_bytes,
         wall_clock: context.clock.now().wall.0,
-        certificate_expires_at: expiry.broker.map_or(0, |end| end.0),
-        authority_expires_at: expiry.authority.map_or(0, |end| end.0),
+        certificate_expires_at: chain.filter_map(|role| expiries.expires_at(role)).min().map_or(0, |end| end.0),
+        authority_expires_at: expiries.expires_at(CertificateRole::Authority).map_or(0, |end| end.0),
         uptime_ms: Some(context.features.status.started_at.elapsed().as_millis() as u64),
         returns_leaders: context.settings.cluster.leader_return.is_some(),
     }
