@@ -73,6 +73,7 @@ mod status;
 mod tls;
 mod transactions;
 mod usage;
+mod watchdog;
 
 /// Lets tests bound what is allocated.
 #[cfg(test)]

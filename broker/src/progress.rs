@@ -1,12 +1,17 @@
-//! Reports startup progress to health checks and service managers.
+//! Reports startup progress and stalled threads to health checks and service managers.
 
 use std::fmt;
 
 use tokio::sync::watch;
 
-/// The phase of a broker's startup, which `Broker::from_config_on_disk` reports. Clones share it.
+use crate::watchdog::Watchdog;
+
+/// The phase of a broker's startup and the state of its threads, which `Broker::from_config_on_disk` reports. Clones share it.
 #[derive(Debug, Clone, Default)]
-pub struct StartProgress(watch::Sender<StartPhase>);
+pub struct StartProgress {
+    phase: watch::Sender<StartPhase>,
+    pub(crate) watchdog: Watchdog,
+}
 
 /// A phase of a broker's startup. `Display` describes it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -14,6 +19,8 @@ pub enum StartPhase {
     /// It opens its data directory and the metadata log, and joins its cluster if it is new.
     #[default]
     OpeningMetadata,
+    /// It waits for the other members of a new cluster, or for its admission to the metadata log.
+    Joining,
     /// It opens the logs of its partitions, and recovers those that were not closed cleanly.
     OpeningLogs,
     /// The broker waits to be registered by a controller.
@@ -25,11 +32,16 @@ pub enum StartPhase {
 impl StartProgress {
     /// The current phase.
     pub fn phase(&self) -> StartPhase {
-        *self.0.borrow()
+        *self.phase.borrow()
+    }
+
+    /// Describes the thread that has stalled, if one has.
+    pub fn find_stall(&self) -> Option<String> {
+        self.watchdog.find_stall()
     }
 
     pub(crate) fn set_phase(&self, phase: StartPhase) {
-        self.0.send_replace(phase);
+        self.phase.send_replace(phase);
     }
 }
 
@@ -37,6 +49,7 @@ impl fmt::Display for StartPhase {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             StartPhase::OpeningMetadata => "opening the cluster's metadata",
+            StartPhase::Joining => "waiting for the other brokers",
             StartPhase::OpeningLogs => "opening and recovering logs",
             StartPhase::Registering => {
                 "waiting for a controller, which needs a majority of the voting brokers"

@@ -1,6 +1,5 @@
 //! `quire broker`: runs a production broker.
 
-use std::convert::Infallible;
 use std::io::IsTerminal;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -20,11 +19,11 @@ use quire_command::output;
 use quire_command::signals::{self, StopSignals};
 use quire_protocol::command;
 use quire_protocol::limits;
-use sd_notify::NotifyState;
 
 use crate::embedded::{self, CLIENT_PROFILE};
 use crate::ownership;
 use crate::secret_file;
+use crate::systemd;
 
 /// The file in a data directory with the token for the second broker of a cluster.
 const JOIN_TOKEN_FILE: &str = "join-token";
@@ -47,7 +46,8 @@ names an address that other machines reach.
 
 The file overrides the defaults, environment variables QUIRE_<SECTION>_<KEY> override the file, flags override both.
 config/quire.toml in the sources lists every option. SIGTERM and Ctrl-C stop the broker cleanly; systemd is notified when
-it is ready and when it stops (Type=notify). Exit code 5 asks for a restart: the metadata log has failed.")]
+it is ready or has waited 10 s for other brokers, and when it stops (Type=notify). WatchdogSec= ends a broker with a
+stalled thread. Exit code 5 asks for a restart: the metadata log has failed.")]
 pub struct BrokerArgs {
     /// The configuration file [default: the defaults, with --data]
     #[arg(short, long, value_name = "FILE", value_parser = path_parser())]
@@ -215,11 +215,12 @@ pub async fn run(args: &BrokerArgs) -> Result<Exit, Failure> {
     let is_new = embedded::is_new_data_dir(&data);
     ownership::warn_if_root_in_foreign_directory(&data);
     let progress = StartProgress::default();
+    systemd::spawn_watchdog_notifier(progress.clone());
     let starting =
         Broker::from_config_on_disk(config, quire_drill::slow_disk::broker_disk(), progress.clone());
     let started = tokio::select! {
         started = embedded::start(starting, &mut stop) => started.map_err(|failure| ownership::explain_failed_start(failure, &data))?,
-        never = report_start_progress(&progress) => match never {},
+        never = systemd::report_start(&progress) => match never {},
     };
     let Some(broker) = started else { return Ok(Exit::Done) };
     if is_new {
@@ -236,7 +237,7 @@ pub async fn run(args: &BrokerArgs) -> Result<Exit, Failure> {
             advice!("acl add")
         ));
     }
-    notify_systemd(&[NotifyState::Ready, NotifyState::Status(&progress.phase().to_string())]);
+    systemd::report_ready(progress.phase());
     let mut failure = None;
     tokio::select! {
         why = broker.failed() => failure = Some(why),
@@ -244,7 +245,7 @@ pub async fn run(args: &BrokerArgs) -> Result<Exit, Failure> {
         () = wait_for_stdin_eof(), if args.stop_on_eof => {}
         () = LocalProfile::keep_updated(profile, &broker) => {}
     }
-    notify_systemd(&[NotifyState::Stopping]);
+    systemd::report_stopping();
     stop.exit_on_next_ctrl_c();
     let report = broker.shutdown().await;
     output::note(&embedded::format_shutdown(&report));
@@ -255,17 +256,6 @@ pub async fn run(args: &BrokerArgs) -> Result<Exit, Failure> {
         return Ok(Exit::Restart);
     }
     Ok(if report.clean { Exit::Done } else { Exit::Failed })
-}
-
-/// Reports a slow start to systemd and extends its timeout: a restart speeds up neither recovery nor quorum.
-async fn report_start_progress(progress: &StartProgress) -> Infallible {
-    const EXTEND_INTERVAL: Duration = Duration::from_secs(2);
-    const EXTENSION_MICROS: u32 = 30_000_000;
-    loop {
-        tokio::time::sleep(EXTEND_INTERVAL).await;
-        let phase = progress.phase().to_string();
-        notify_systemd(&[NotifyState::Status(&phase), NotifyState::ExtendTimeoutUsec(EXTENSION_MICROS)]);
-    }
 }
 
 /// Discards standard input until it ends or a read fails.
@@ -366,13 +356,6 @@ fn describe_listener(listener: SocketAddr, address: &str) -> String {
         true => format!("{address}, and listens on every network interface ({listener})"),
         false if listener.to_string() == address => address.to_owned(),
         false => format!("{address}, and listens on {listener}"),
-    }
-}
-
-/// Notifies systemd, if present. A failure is only logged.
-fn notify_systemd(states: &[NotifyState<'_>]) {
-    if let Err(error) = sd_notify::notify(states) {
-        tracing::warn!(%error, "cannot notify the service manager");
     }
 }
 

@@ -12,6 +12,7 @@ pub mod help;
 pub mod input_source;
 pub mod record_input;
 pub mod secret_file;
+mod systemd;
 
 pub mod audit;
 pub mod broker;

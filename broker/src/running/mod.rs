@@ -21,6 +21,7 @@ mod outages;
 #[cfg(test)]
 pub(crate) mod shard_tests;
 mod thread_delay;
+mod thread_pings;
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -103,7 +104,12 @@ impl Running {
         let clock = SystemClock::for_cluster_member();
         let reserve = disk_space::Reserve::new(Arc::clone(&disk), &settings.broker.data_dir);
         blocking(move || reserve.release_for_start()).await;
+        // An empty data directory is initialized only after the other members have responded.
+        if settings.cluster.members.is_some() {
+            progress.set_phase(StartPhase::Joining);
+        }
         let (directory, member) = open_data_directory(&settings, Arc::clone(&disk), &clock).await?;
+        progress.set_phase(StartPhase::OpeningMetadata);
         if settings.tls.anonymous {
             tracing::warn!(
                 "clients without a certificate are accepted: everyone who reaches the port has the permissions of \"anonymous\""
@@ -160,6 +166,7 @@ impl Running {
         if let Some(admin) = &admin {
             admin.attach(Arc::clone(&context));
         }
+        spawn(thread_pings::run(progress.watchdog.clone(), Arc::clone(&context)));
         spawn(maintenance::run(Arc::clone(&context)));
         spawn(deleted_topics::run(Arc::clone(&context)));
         spawn(thread_delay::run(

@@ -107,6 +107,7 @@ impl LogOpener<'_> {
             cluster.view.findings.clone(),
         )
         .await;
+        self.progress.set_phase(StartPhase::Joining);
         cluster.start(options).await?;
         self.progress.set_phase(StartPhase::OpeningLogs);
         let (outgoing, wanted) = mpsc::unbounded_channel();

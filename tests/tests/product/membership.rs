@@ -223,6 +223,15 @@ async fn cluster_stops_and_restarts_on_new_addresses() -> Result<()> {
     timeout(Duration::from_secs(60), service_manager.recv(&mut message)).await??;
     let message = String::from_utf8_lossy(&message);
     ensure!(message.starts_with("STATUS=") && message.contains("\nEXTEND_TIMEOUT_USEC="), "{message}");
+    let started = async {
+        let mut message = [0; 256];
+        while !message.starts_with(b"READY=1\nSTATUS=waiting for a controller") {
+            service_manager.recv(&mut message).await?;
+        }
+        anyhow::Ok(())
+    };
+    // Without a quorum, `systemctl start` must still return.
+    timeout(Duration::from_secs(120), started).await??;
     drop(service_manager);
 
     for node in &mut nodes[1..] {

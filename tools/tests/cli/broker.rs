@@ -41,6 +41,20 @@ fn broker_notifies_systemd_and_drains_on_sigterm() {
     assert!(err.contains("stopping: 0 clients told, 0 partitions synced, clean ("), "{err}");
 }
 
+#[test]
+fn a_serving_broker_keeps_notifying_the_watchdog_of_systemd() {
+    let home = Home::new();
+    let socket_path = home.path().join("notify");
+    let socket = UnixDatagram::bind(&socket_path).expect("a socket in a temporary folder");
+    socket.set_read_timeout(Some(HANG_TIMEOUT)).expect("a timeout is allowed");
+    let variables = [("NOTIFY_SOCKET", socket_path.as_path()), ("WATCHDOG_USEC", "400000".as_ref())];
+    let _broker = home.spawn_with(&["broker", "--config", path(&write_config(&home))], &variables);
+
+    let notifications = std::iter::repeat_with(|| receive_notification(&socket));
+    let once_ready = notifications.skip_while(|state| !state.starts_with("READY=1")).skip(1);
+    assert_eq!(Vec::from_iter(once_ready.take(3)), ["WATCHDOG=1"; 3]);
+}
+
 /// Reads the log up to the first line that starts with `prefix`.
 fn log_until(broker: &mut ChildProcess, prefix: &str) -> Vec<String> {
     let mut lines: Vec<String> = Vec::new();

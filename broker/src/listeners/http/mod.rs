@@ -2,7 +2,6 @@
 
 mod connections;
 mod scrape;
-mod watchdog;
 
 use std::io;
 use std::net::SocketAddr;
@@ -29,7 +28,6 @@ use crate::handlers::describe;
 use crate::metrics::Page;
 use crate::progress::{StartPhase, StartProgress};
 use crate::shutdown::StopSignal;
-use watchdog::Watchdog;
 
 /// The running server. It ends when this is dropped.
 pub(crate) struct AdminServer {
@@ -43,7 +41,6 @@ struct AdminState {
     /// Set once the broker is registered.
     context: Arc<OnceLock<Arc<Context>>>,
     progress: StartProgress,
-    watchdog: Watchdog,
 }
 
 /// Status 503, with the reason.
@@ -63,7 +60,7 @@ impl AdminListener {
 
     /// Serves from before the broker opens its logs until after it has closed them.
     pub(crate) fn serve(self, progress: StartProgress) -> AdminServer {
-        let admin = AdminState { context: Arc::default(), progress, watchdog: Watchdog::default() };
+        let admin = AdminState { context: Arc::default(), progress };
         let mut router = Router::new()
             .route("/metrics", get(metrics))
             .route("/healthz", get(healthz))
@@ -89,7 +86,6 @@ impl AdminListener {
 impl AdminServer {
     /// Serves the broker's state from now on.
     pub(crate) fn attach(&self, context: Arc<Context>) {
-        spawn(self.admin.watchdog.clone().run(Arc::clone(&context)));
         self.admin.context.get_or_init(|| context);
     }
 
@@ -113,7 +109,7 @@ impl AdminState {
     }
 
     fn check_health(&self) -> Result<(), Unavailable> {
-        if let Some(stall) = self.watchdog.find_stall() {
+        if let Some(stall) = self.progress.find_stall() {
             return Err(Unavailable(format!("{stall}: start the broker again")));
         }
         match self.context.get().is_some_and(|context| context.metadata.quorum().has_failed) {

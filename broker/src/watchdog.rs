@@ -1,51 +1,40 @@
-//! Notices that a thread has stalled without which the broker cannot serve. A stalled network thread cannot answer `/healthz` at all.
+//! Notices that a thread has stalled without which the broker cannot serve.
+//!
+//! `/healthz` and systemd's watchdog both report the stall. Stalled network threads need no check, because both run on those threads.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use quire_protocol::sync::lock;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
-use crate::handlers::context::Context;
-
-const PING_INTERVAL: Duration = Duration::from_secs(2);
 /// Far longer than any work of these threads, because a restart interrupts the broker's other clients.
 const STALL_TIME: Duration = Duration::from_secs(30);
 
 /// Cheap to clone.
-#[derive(Clone, Default)]
-pub(super) struct Watchdog {
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Watchdog {
     /// The thread whose response is awaited, and since when.
     awaited: Arc<Mutex<Option<(&'static str, Instant)>>>,
 }
 
 impl Watchdog {
-    /// Pings the threads until the broker stops.
-    pub(super) async fn run(self, context: Arc<Context>) {
-        let pinging = async {
-            loop {
-                self.wait_for("the control thread", context.cluster.peers.ping_control_thread()).await;
-                self.wait_for("a shard's thread", context.partitions.router().ping()).await;
-                sleep(PING_INTERVAL).await;
-            }
-        };
-        let mut stopping = context.stopping.clone();
-        tokio::select! {
-            () = pinging => {}
-            () = stopping.wait_for_stop() => *lock(&self.awaited) = None,
-        }
-    }
-
     /// Describes the thread that has stalled, if one has.
-    pub(super) fn find_stall(&self) -> Option<String> {
+    pub(crate) fn find_stall(&self) -> Option<String> {
         let (thread, since) = (*lock(&self.awaited))?;
         let stalled_for = since.elapsed();
         (stalled_for >= STALL_TIME).then(|| format!("{thread} has stalled for {} s", stalled_for.as_secs()))
     }
 
-    async fn wait_for(&self, thread: &'static str, response: impl Future<Output = ()>) {
+    /// Waits for the response to a ping of `thread`.
+    pub(crate) async fn wait_for(&self, thread: &'static str, response: impl Future<Output = ()>) {
         *lock(&self.awaited) = Some((thread, Instant::now()));
         response.await;
+        self.clear();
+    }
+
+    /// Ends the wait for a response.
+    pub(crate) fn clear(&self) {
         *lock(&self.awaited) = None;
     }
 }
@@ -53,6 +42,7 @@ impl Watchdog {
 #[cfg(test)]
 mod tests {
     use futures_util::FutureExt;
+    use tokio::time::sleep;
 
     use super::*;
 
