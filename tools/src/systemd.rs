@@ -51,7 +51,11 @@ pub(crate) fn spawn_watchdog_notifier(progress: StartProgress) {
     tokio::spawn(notify_unless_stalled(period, move || progress.find_stall(), notify_watchdog));
 }
 
-async fn notify_unless_stalled(period: Duration, find_stall: impl Fn() -> Option<String>, notify_watchdog: impl Fn()) {
+async fn notify_unless_stalled(
+    period: Duration,
+    find_stall: impl Fn() -> Option<String>,
+    notify_watchdog: impl Fn(),
+) {
     loop {
         match find_stall() {
             None => notify_watchdog(),
@@ -81,7 +85,9 @@ mod tests {
         let (started, notified_at) = (Instant::now(), RefCell::new(Vec::new()));
         let now = || started.elapsed().as_secs();
         let find_stall = || (20..70).contains(&now()).then(|| "a thread has stalled".to_owned());
-        let notifying = notify_unless_stalled(Duration::from_secs(60), find_stall, || notified_at.borrow_mut().push(now()));
+        let notifying = notify_unless_stalled(Duration::from_secs(60), find_stall, || {
+            notified_at.borrow_mut().push(now())
+        });
 
         timeout(Duration::from_secs(100), notifying).await.expect_err("it never ends");
         assert_eq!(notified_at.into_inner(), [0, 15, 75, 90]);

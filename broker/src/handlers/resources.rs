@@ -47,7 +47,11 @@ pub(crate) fn update_findings(context: &Context, disk: Option<DiskSpace>) {
     if context.cluster.is_controller() {
         findings.push(expiries.find_overdue(CertificateRole::Authority, now).map(|authority| Finding {
             summary: "the cluster's certificate authority must be rotated".to_owned(),
-            detail: sentence!("it {}; see '{}'", describe_expiry(now, authority.expires_at), command!("cluster authority show")),
+            detail: sentence!(
+                "it {}; see '{}'",
+                describe_expiry(now, authority.expires_at),
+                command!("cluster authority show")
+            ),
             check: Check::AuthorityExpiring,
         }));
         findings.push(users_finding(now, user_expiries(&image)));
@@ -105,7 +109,11 @@ fn segments_finding(partition: &str, segments: usize) -> Option<Finding> {
 }
 
 /// Omits the cluster's authority, which only the controller reports.
-fn certificate_findings(broker: BrokerId, expiries: &Expiries, now: Timestamp) -> impl Iterator<Item = Finding> {
+fn certificate_findings(
+    broker: BrokerId,
+    expiries: &Expiries,
+    now: Timestamp,
+) -> impl Iterator<Item = Finding> {
     CertificateRole::ALL.into_iter().filter_map(move |role| {
         let overdue = expiries.find_overdue(role, now)?;
         let (subject, when) = (&overdue.subject, describe_expiry(now, overdue.expires_at));

@@ -31,7 +31,9 @@ impl PeersInner {
         reachable.retain(|address| can_reach(own, address.ip()));
         reachable.truncate(limits::PEER_ADDRESSES_MAX);
         if reachable.is_empty() {
-            return Err(format!("{name} has no address that {own} can reach; listen on [::] for both IPv4 and IPv6"));
+            return Err(format!(
+                "{name} has no address that {own} can reach; listen on [::] for both IPv4 and IPv6"
+            ));
         }
         Ok(reachable)
     }

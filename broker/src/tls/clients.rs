@@ -9,10 +9,10 @@ use std::sync::Arc;
 use arc_swap::ArcSwap;
 use quinn::crypto::rustls::{HandshakeData, QuicServerConfig};
 use quire_protocol::stream::{ALPN_CLIENT, ALPN_JOIN, ALPN_PASSWORD};
-use rustls::{DistinguishedName, SignatureScheme};
 use rustls::client::ResolvesClientCert;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
+use rustls::{DistinguishedName, SignatureScheme};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 

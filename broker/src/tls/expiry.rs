@@ -35,7 +35,8 @@ pub(crate) struct Expiry {
 pub(crate) struct Expiries(pub(super) Vec<Expiry>);
 
 impl CertificateRole {
-    pub(crate) const ALL: [CertificateRole; 4] = [Self::Broker, Self::Issuer, Self::ClientAuthority, Self::Authority];
+    pub(crate) const ALL: [CertificateRole; 4] =
+        [Self::Broker, Self::Issuer, Self::ClientAuthority, Self::Authority];
 
     /// The value of the metrics' label `certificate`.
     pub(crate) fn label(self) -> &'static str {
@@ -61,9 +62,16 @@ impl Expiry {
     pub(super) fn of_authorities(role: CertificateRole, file: &[CertificateDer<'_>]) -> Vec<Expiry> {
         let all = Vec::from_iter(file.iter().filter_map(|der| CertificateInfo::from_der(der)));
         let is_renewed = |old: &CertificateInfo| {
-            all.iter().any(|new| new.expires_at > old.expires_at && new.subject == old.subject && new.public_key == old.public_key)
+            all.iter().any(|new| {
+                new.expires_at > old.expires_at
+                    && new.subject == old.subject
+                    && new.public_key == old.public_key
+            })
         };
-        all.iter().filter(|certificate| !is_renewed(certificate)).map(|certificate| Expiry::new(role, certificate)).collect()
+        all.iter()
+            .filter(|certificate| !is_renewed(certificate))
+            .map(|certificate| Expiry::new(role, certificate))
+            .collect()
     }
 }
 
@@ -108,7 +116,11 @@ mod tests {
 
     fn first_overdue_day(file: &[CertificateDer<'_>]) -> Option<u64> {
         let expiries = Expiries(Expiry::of_authorities(CertificateRole::Issuer, file));
-        (0..4000).find(|day| expiries.find_overdue(CertificateRole::Issuer, Timestamp((day * DAY_SECONDS * 1000) as i64)).is_some())
+        (0..4000).find(|day| {
+            expiries
+                .find_overdue(CertificateRole::Issuer, Timestamp((day * DAY_SECONDS * 1000) as i64))
+                .is_some()
+        })
     }
 
     #[test]

@@ -65,8 +65,12 @@ impl Certificates {
     pub(crate) fn expiries(&self) -> Expiries {
         let member = self.member.load();
         let mut expiries = self.tls.trust.external.load().expiries.clone();
-        for (role, pem) in [(CertificateRole::Broker, &member.broker.certificate_pem), (CertificateRole::Authority, &member.authority_pem)] {
-            expiries.extend(CertificateInfo::from_pem(pem).map(|certificate| Expiry::new(role, &certificate)));
+        for (role, pem) in [
+            (CertificateRole::Broker, &member.broker.certificate_pem),
+            (CertificateRole::Authority, &member.authority_pem),
+        ] {
+            expiries
+                .extend(CertificateInfo::from_pem(pem).map(|certificate| Expiry::new(role, &certificate)));
         }
         Expiries(expiries)
     }

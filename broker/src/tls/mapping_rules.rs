@@ -7,7 +7,7 @@
 //! | `RULE:pattern/replacement/` | the replacement, with `$1` for a group; a final `L` or `U` changes its case |
 //! | `DEFAULT` | the whole subject |
 //!
-//! Patterns match bytes. As in Java, `\w`, `\d` and `(?i)` cover only ASCII.
+//! Patterns have Java's syntax and meaning; see [`java_pattern`].
 
 use std::str::FromStr;
 
@@ -17,7 +17,10 @@ use regex_automata::util::captures::Captures;
 use regex_automata::{Input, PatternID};
 use regex_syntax::hir::{Hir, Look};
 
-const PATTERN_MEMORY_MAX: usize = 1 << 20;
+use super::java_pattern;
+
+/// Enough for `\p{L}{1,255}`: a count repeats the automaton of a Unicode class.
+const PATTERN_MEMORY_MAX: usize = 16 << 20;
 
 /// A list of rules, at least one.
 #[derive(Debug)]
@@ -100,12 +103,7 @@ impl FromStr for MappingRules {
 
 impl Replacement {
     fn new(pattern: &str, replacement: &str, change_case: fn(&str) -> String) -> Result<Replacement, String> {
-        let parsed = regex_syntax::ParserBuilder::new().unicode(false).utf8(false).build().parse(pattern);
-        let parsed = parsed.map_err(|error| match error {
-            regex_syntax::Error::Parse(error) => error.kind().to_string(),
-            regex_syntax::Error::Translate(error) => error.kind().to_string(),
-            other => other.to_string(),
-        })?;
+        let parsed = java_pattern::parse(pattern)?;
         let whole =
             compile(&Hir::concat(vec![Hir::look(Look::Start), parsed.clone(), Hir::look(Look::End)]))?;
         let parts = parse_replacement(replacement, whole.get_nfa())?;
@@ -118,30 +116,32 @@ impl Replacement {
             return None;
         }
 
-        let subject = subject.as_bytes();
         let mut cache = self.pattern.create_cache();
         let mut groups = self.pattern.create_captures();
-        let mut principal = Vec::new();
+        let mut principal = String::new();
         let mut copied_to = 0;
         let mut search_from = 0;
         while search_from <= subject.len() {
             self.pattern.search(&mut cache, &Input::new(subject).range(search_from..), &mut groups);
             let Some(found) = groups.get_match() else { break };
-            principal.extend(&subject[copied_to..found.start()]);
+            principal.push_str(&subject[copied_to..found.start()]);
             self.expand(subject, &groups, &mut principal);
             copied_to = found.end();
-            search_from = found.end() + usize::from(found.is_empty());
+            search_from = found.end();
+            if found.is_empty() {
+                search_from += subject[search_from..].chars().next().map_or(1, char::len_utf8);
+            }
         }
-        principal.extend(&subject[copied_to..]);
-        Some((self.change_case)(str::from_utf8(&principal).ok()?))
+        principal.push_str(&subject[copied_to..]);
+        Some((self.change_case)(&principal))
     }
 
-    fn expand(&self, subject: &[u8], groups: &Captures, out: &mut Vec<u8>) {
+    fn expand(&self, subject: &str, groups: &Captures, out: &mut String) {
         for part in &self.parts {
             match part {
-                Part::Text(character) => out.extend(character.encode_utf8(&mut [0; 4]).as_bytes()),
+                Part::Text(character) => out.push(*character),
                 Part::Group(number) => {
-                    out.extend(groups.get_group(*number).map_or(&[][..], |span| &subject[span.range()]))
+                    out.push_str(groups.get_group(*number).map_or("", |span| &subject[span.range()]))
                 }
             }
         }
@@ -149,7 +149,7 @@ impl Replacement {
 }
 
 fn compile(pattern: &Hir) -> Result<PikeVM, String> {
-    let config = thompson::Config::new().utf8(false).nfa_size_limit(Some(PATTERN_MEMORY_MAX));
+    let config = thompson::Config::new().nfa_size_limit(Some(PATTERN_MEMORY_MAX));
     let compiled = thompson::Compiler::new().configure(config).build_from_hir(pattern);
     compiled.and_then(PikeVM::new_from_nfa).map_err(|_| "its pattern is too complex".to_owned())
 }
@@ -231,6 +231,17 @@ mod tests {
             ("RULE:CN=(x)?(.+)/$1$2/", "a/b"),
         ] {
             assert_eq!(map(rule, "CN=a/b").as_deref(), Some(principal), "{rule}");
+        }
+    }
+
+    #[test]
+    fn patterns_count_characters() {
+        for (rule, principal) in [
+            ("RULE:CN=(.{4}).*/$1/", "jörg"),
+            ("RULE:CN=(\\p{L}{1,255})[\\w-.]*/$1/", "jörg"),
+            ("RULE:(.*?)/$1_/", "_C_N_=_j_ö_r_g_._b_"),
+        ] {
+            assert_eq!(map(rule, "CN=jörg.b").as_deref(), Some(principal), "{rule}");
         }
     }
 

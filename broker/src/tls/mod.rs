@@ -7,6 +7,7 @@ pub(crate) mod expiry;
 pub(crate) mod external;
 mod folder;
 pub(crate) mod issuers;
+mod java_pattern;
 pub(crate) mod join_secret;
 pub(crate) mod live;
 pub(crate) mod mapping_rules;

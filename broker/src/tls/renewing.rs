@@ -13,8 +13,8 @@ use quire_base::RESOLVED_TARGET;
 use quire_base::tasks::blocking;
 use quire_engine::controller::Image;
 use quire_host::clock::Clock;
-use quire_protocol::rpc::peer::RenewRequest;
 use quire_protocol::BrokerId;
+use quire_protocol::rpc::peer::RenewRequest;
 
 use super::authority::{self, PublicKey, Subject};
 use super::certificates::{ADMINISTRATOR, Identity};

@@ -195,7 +195,8 @@ mod tests {
 
         /// Resolves the name "a", and gives up after `time`.
         async fn resolve_within(&self, time: Duration) -> Option<Result<Vec<SocketAddr>, String>> {
-            let resolving = self.resolver.resolve("a", 9).map(|found| found.map_err(|error| error.to_string()));
+            let resolving =
+                self.resolver.resolve("a", 9).map(|found| found.map_err(|error| error.to_string()));
             let mut resolving = Box::pin(resolving);
             if let Some(resolved) = resolving.as_mut().now_or_never() {
                 return Some(resolved);

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use quire_protocol::limits;
 use quire_broker::traces::otlp::{KIND_PRODUCER, Span};
 use quire_broker::traces::{Exporter, TraceParent};
 use quire_command::output;
 use quire_protocol::batch::{Header, Record};
+use quire_protocol::limits;
 
 /// How long the command waits for the trace collector before it exits.
 const EXPORT_TIME_MAX: Duration = Duration::from_secs(3);

@@ -16,7 +16,6 @@ use quire_protocol::{Timestamp, limits};
 use quire_shard::PartitionState;
 use quire_storage::LogReader;
 
-use crate::tls::expiry::{CertificateRole, Expiries};
 use crate::findings::Finding;
 use crate::handlers::context::Context;
 use crate::handlers::findings;
@@ -30,6 +29,7 @@ use crate::listeners::kafka::outcomes::code_name;
 use crate::metrics::Page;
 use crate::mirror::monitor::SourceSummary;
 use crate::process;
+use crate::tls::expiry::{CertificateRole, Expiries};
 use crate::transactions::TransactionCounts;
 
 pub(super) async fn scrape(context: Arc<Context>) -> Page {

@@ -202,15 +202,25 @@ async fn synonyms_list_every_overridden_value_by_precedence() -> Result<()> {
     let (_broker, mut client) = start_connected().await?;
     client.call(9, &metadata_request(TOPIC, true)).await?;
     let rate = "leader.replication.throttled.rate";
-    for (resource, key, default_key) in [(TOPIC_RESOURCE, "retention.ms", "log.retention.ms"), (BROKER_RESOURCE, rate, rate)] {
-        for request in [alter_request((4, ""), 0, default_key, "7200000"), alter_request(resource, 0, key, "3600000")] {
+    for (resource, key, default_key) in
+        [(TOPIC_RESOURCE, "retention.ms", "log.retention.ms"), (BROKER_RESOURCE, rate, rate)]
+    {
+        for request in
+            [alter_request((4, ""), 0, default_key, "7200000"), alter_request(resource, 0, key, "3600000")]
+        {
             assert_eq!(client.call(1, &request).await?.responses[0].error_code, 0);
         }
 
         let described = client.call(4, &describe_request(resource).with_include_synonyms(true)).await?;
-        let entry = described.results[0].configs.iter().find(|entry| entry.name.as_str() == key).expect("it is set");
-        let synonyms = Vec::from_iter(entry.synonyms.iter().map(|it| (it.name.as_str(), it.value.as_deref(), it.source)));
-        assert_eq!(synonyms[..2], [(key, Some("3600000"), entry.config_source), (default_key, Some("7200000"), 3)]);
+        let entry =
+            described.results[0].configs.iter().find(|entry| entry.name.as_str() == key).expect("it is set");
+        let synonyms = Vec::from_iter(
+            entry.synonyms.iter().map(|it| (it.name.as_str(), it.value.as_deref(), it.source)),
+        );
+        assert_eq!(
+            synonyms[..2],
+            [(key, Some("3600000"), entry.config_source), (default_key, Some("7200000"), 3)]
+        );
         assert!(matches!(synonyms[2..], [(_, _, 5)]), "the built-in default is last: {synonyms:?}");
     }
     Ok(())

@@ -117,8 +117,11 @@ async fn find_live_broker<'a>(dir: &Path, recovery: &'a Recovery) -> Option<&'a 
         client.close().await;
         (described.ok()?.cluster_id == recovery.cluster_id()).then_some(broker)
     };
-    let mut pending: FuturesUnordered<_> =
-        recovery.lost_brokers().iter().map(|broker| timeout_after_lookup(&broker.host, RESPONSE_TIMEOUT, ask(broker))).collect();
+    let mut pending: FuturesUnordered<_> = recovery
+        .lost_brokers()
+        .iter()
+        .map(|broker| timeout_after_lookup(&broker.host, RESPONSE_TIMEOUT, ask(broker)))
+        .collect();
     while let Some(response) = pending.next().await {
         if let Ok(Some(broker)) = response {
             return Some(broker);

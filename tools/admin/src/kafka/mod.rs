@@ -135,7 +135,9 @@ async fn warn_if_plaintext(args: &ConfigArgs) {
         return;
     }
     let listener = &args.target.listener;
-    if let Ok(Ok(_)) = timeout_after_lookup(&listener.host, BROKER_LIST_TIMEOUT, KafkaProbe::default().look(listener)).await {
+    if let Ok(Ok(_)) =
+        timeout_after_lookup(&listener.host, BROKER_LIST_TIMEOUT, KafkaProbe::default().look(listener)).await
+    {
         output::note(&format!(
             "warning: {listener} has neither TLS nor logins, so these settings fail there"
         ));

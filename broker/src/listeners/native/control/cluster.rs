@@ -20,7 +20,6 @@ use quire_protocol::{BrokerId, CollectBTree, PartitionIndex};
 use quire_shard::error::Result;
 
 use super::values::{broker_ids, encode_partition};
-use crate::tls::expiry::CertificateRole;
 use crate::config::KafkaSecurity;
 use crate::findings::{Finding, event_detail};
 use crate::handlers::caller::Caller;
@@ -28,6 +27,7 @@ use crate::handlers::context::Context;
 use crate::handlers::status::{self, BrokerCounts, Status};
 use crate::handlers::{cluster, findings, join};
 use crate::health_checks::Severity;
+use crate::tls::expiry::CertificateRole;
 
 /// The maximum number of suspect replicas listed in one response. The total count is always reported.
 const SUSPECTS_LISTED_MAX: usize = 100;
@@ -238,7 +238,10 @@ fn broker_details(context: &Context, disk: DiskSpace) -> control::BrokerDetails 
         disk_size_bytes: disk.size_bytes,
         disk_free_bytes: disk.free_bytes,
         wall_clock: context.clock.now().wall.0,
-        certificate_expires_at: chain.filter_map(|role| expiries.expires_at(role)).min().map_or(0, |end| end.0),
+        certificate_expires_at: chain
+            .filter_map(|role| expiries.expires_at(role))
+            .min()
+            .map_or(0, |end| end.0),
         authority_expires_at: expiries.expires_at(CertificateRole::Authority).map_or(0, |end| end.0),
         uptime_ms: Some(context.features.status.started_at.elapsed().as_millis() as u64),
         returns_leaders: context.settings.cluster.leader_return.is_some(),
