@@ -526,7 +526,8 @@ impl Brokers {
         }
     }
 
-    fn link_to(&self, id: BrokerId) -> Option<Arc<BrokerLink>> {
+    /// Returns `None` if the broker's address is not known.
+    pub(crate) fn link_to(&self, id: BrokerId) -> Option<Arc<BrokerLink>> {
         // Prefers the profile's address: the advertised one may be unreachable from here.
         if let Some(link) = self.profile_links().into_iter().find(|link| link.is_to_broker(id)) {
             return Some(link);

@@ -27,6 +27,8 @@ use key_sample::CachedKeySample;
 const DELETION_CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a fenced broker is waited for. It is still tried, because it may be starting or cut off from the others.
 pub(crate) const FENCED_BROKER_WAIT: Duration = Duration::from_millis(400);
+/// How long to wait for the brokers' addresses before their names are looked up.
+const ADDRESS_WAIT_MAX: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
 pub(crate) struct TopicMetadata {
@@ -287,6 +289,9 @@ impl Metadata {
 
     /// Waits for the lookup of the broker's name, unless the broker is connected or fenced.
     pub(crate) async fn wait_for_lookup(&self, id: BrokerId) {
+        if self.brokers.link_to(id).is_none() {
+            let _ = timeout(ADDRESS_WAIT_MAX, self.describe_cluster()).await;
+        }
         tokio::select! {
             biased;
             () = self.brokers.wait_for_lookup(id) => {}

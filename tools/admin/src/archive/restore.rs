@@ -93,6 +93,9 @@ async fn preview_new_name(choice: &ClusterChoice, args: &RestoreArgs) {
     let print = async |client: &Client| {
         Ok(access_preview::print(client, access_preview::copy_of(topic, name), true).await)
     };
+    if let Ok(profile) = choice.load() {
+        connect::wait_for_lookups(&profile).await;
+    }
     if !matches!(tokio::time::timeout(BROKER_WAIT_MAX, connect::with_client(choice, print)).await, Ok(Ok(_)))
     {
         output::note(
