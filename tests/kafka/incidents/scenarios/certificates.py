@@ -1,5 +1,5 @@
 """Certificates near their end. Brokers start in the past, so that Prometheus's clock is right."""
-from harness.processes import run
+from harness.processes import run, wait_for
 from history.hosts import HOSTS
 
 from ..operator import Operator
@@ -37,16 +37,43 @@ def missed_rotation(site: Site, operator: Operator) -> None:
     site("cluster", "authority", "rotate", "--finish", "--yes")
 
 
-@provokes("certificate-not-renewed")
+def issue(site: Site, name: str, days: int, *, age_days: int = 0, issuer: str | None = None) -> str:
+    """Returns a certificate that was issued `age_days` ago. An authority keeps its key when its certificate is renewed."""
+    certificate, key = site.folder / f"{name}.pem", site.folder / f"{name}.key"
+    if not key.exists():
+        run("openssl", "genpkey", "-algorithm", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-out", key)
+
+    options: list[object] = ["-subj", f"/CN={name}", "-addext", f"subjectAltName=DNS:{name}", "-days", days, "-key", key]
+    if issuer:
+        options += ["-CA", site.folder / f"{issuer}.pem", "-CAkey", site.folder / f"{issuer}.key"]
+    run("openssl", "req", "-x509", *options, "-out", certificate, env=site.env | site.fake_clock("issuer", -age_days * DAY_SECONDS))
+    return certificate.read_text()
+
+
+@provokes("certificate-not-renewed", minutes=2)
 def company_certificate(site: Site, operator: Operator) -> None:
-    certificate, key = site.folder / "chain.pem", site.folder / "key.pem"
+    """The broker's certificate, its issuer and a client authority each near their end. New certificates of 30 days are fine."""
+    chain, authorities = site.folder / "chain.pem", site.folder / "clients.pem"
+    root = issue(site, "root", 3650, age_days=100)
 
-    def issue(days: int) -> None:
-        subject = ["-subj", "/CN=host1.test", "-addext", "subjectAltName=DNS:host1.test"]
-        algorithm = ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes"]
-        run("openssl", "req", "-x509", *algorithm, *subject, "-days", days, "-keyout", key, "-out", certificate)
+    def write_chain(*, leaf_age_days: int = 0, issuer_age_days: int = 0) -> None:
+        issuer = issue(site, "issuing", 30, age_days=issuer_age_days, issuer="root")
+        chain.write_text(issue(site, "host1.test", 30, age_days=leaf_age_days, issuer="issuing") + issuer + root)
 
-    issue(10)
-    site.found_standalone(QUIRE_TLS_CERTIFICATE=str(certificate), QUIRE_TLS_KEY=str(key))
-    assert "replace tls.certificate" in operator.sees("certificate-not-renewed", alert="QuireCertificateExpiring")
-    issue(90)
+    def sees(advice: str) -> None:
+        wait_for(advice, lambda: advice in site.unchecked("cluster", "status"))
+        operator.sees("certificate-not-renewed", alert="QuireCertificateExpiring")
+
+    write_chain(leaf_age_days=28)
+    issue(site, "clients", 30)
+    files = {"CERTIFICATE": chain, "KEY": site.folder / "host1.test.key", "CLIENT_AUTHORITIES": authorities}
+    site.found_standalone(**{f"QUIRE_TLS_{name}": str(path) for name, path in files.items()})
+    sees("replace tls.certificate if that is set")
+
+    write_chain(issuer_age_days=31)
+    sees('"CN=issuing" has expired')
+
+    write_chain()
+    issue(site, "clients", 30, age_days=28)
+    sees("replace it in tls.client_authorities")
+    issue(site, "clients", 30)
