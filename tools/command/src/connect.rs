@@ -21,6 +21,8 @@ use crate::local::ADMIN_PORT;
 const SERVICE_DATA_DIR: &str = "/var/lib/quire";
 const CLIENT_ID_VARIABLE: &str = "QUIRE_CLIENT_ID";
 const HINT_TIME_MAX: std::time::Duration = std::time::Duration::from_secs(2);
+/// A first connection that takes this long suggests that a name server is down.
+const SLOW_CONNECT_TIME: std::time::Duration = std::time::Duration::from_secs(2);
 const STARTING_BROKER_HINT: &str =
     "a starting broker does not answer until it has a quorum: if most brokers are down, start them too";
 /// The usual TCP ports of Kafka's listeners.
@@ -92,9 +94,14 @@ async fn may_undelete(client: &Client, topic: &str) -> bool {
 /// # Errors
 /// If its brokers are unreachable or reject the client.
 pub async fn open(choice: &ClusterChoice, profile: &Profile) -> Result<Client, Failure> {
+    let started = std::time::Instant::now();
     let client = Client::connect_configured(profile.clone(), client_config())
         .await
         .map_err(|error| connect_failure(profile, error).hint(choice.profile_hint()))?;
+    if started.elapsed() >= SLOW_CONNECT_TIME {
+        wait_for_broker_lookups(&client).await;
+    }
+
     // The errors that follow name only the brokers that do not respond, and not the cause.
     if client.first_broker_lacked_controller() {
         crate::output::note(&format!(
@@ -103,6 +110,14 @@ pub async fn open(choice: &ClusterChoice, profile: &Profile) -> Result<Client, F
         ));
     }
     Ok(client)
+}
+
+/// Commands allow only a few seconds for the details that other brokers report, and a slow name lookup would use them up.
+async fn wait_for_broker_lookups(client: &Client) {
+    let Ok(Ok(cluster)) = tokio::time::timeout(HINT_TIME_MAX, client.admin().describe_cluster()).await else {
+        return;
+    };
+    join_all(cluster.brokers.iter().map(|broker| names::wait_for_lookup(&broker.host))).await;
 }
 
 /// Returns the settings of a command's client, with the client id of `QUIRE_CLIENT_ID`.
