@@ -131,7 +131,7 @@ impl External {
         }
         let issuers = self.expiries.iter().filter(|expiry| expiry.role == CertificateRole::Issuer);
         for Expiry { subject, .. } in issuers.filter(|issuer| issuer.expires_at < now) {
-            warnings.push(format!("the issuer \"{subject}\" in tls.certificate has expired, so clients refuse the chain: replace the file"));
+            warnings.push(format!("the issuer \"{subject}\" in tls.certificate has expired, so clients refuse it: replace the file"));
         }
 
         let chain = Bundle::from_der(&identity.cert);
