@@ -321,28 +321,33 @@ tests:
 
   - interval: 1m
     input_series:
-      - series: 'quire_certificate_expiry_seconds{job="quire",instance="one",certificate="broker"}'
-        values: 2595600x120
+      - series: 'quire_certificate_overdue_seconds{job="quire",namespace="shop",instance="one",certificate="issuer"}'
+        values: 3600x120
+      # A new certificate of 30 days raises no alert.
+      - series: 'quire_certificate_expiry_seconds{job="quire",namespace="shop",instance="one",certificate="broker"}'
+        values: 2592000x120
+      - series: 'quire_certificate_overdue_seconds{job="quire",namespace="shop",instance="one",certificate="broker"}'
+        values: 2332800x120
     alert_rule_test:
       - {alertname: QuireCertificateExpiring, eval_time: 59m}
       - alertname: QuireCertificateExpiring
         eval_time: 2h
         exp_alerts:
-          - exp_labels: {job: quire, severity: warning, certificate: "broker"}
+          - exp_labels: {job: quire, namespace: shop, severity: warning, certificate: "issuer"}
             exp_annotations:
-              summary: The broker certificate expires within 30 days.
+              summary: The issuer certificate expires soon, or has expired.
               runbook: docs/monitoring.md#quirecertificateexpiring
 
   - interval: 1m
     input_series:
-      - series: 'quire_user_expiry_seconds{job="quire",instance="one",principal="billing"}'
+      - series: 'quire_user_expiry_seconds{job="quire",namespace="shop",instance="one",principal="billing"}'
         values: 2595600x120
     alert_rule_test:
       - {alertname: QuireUserExpiring, eval_time: 59m}
       - alertname: QuireUserExpiring
         eval_time: 2h
         exp_alerts:
-          - exp_labels: {job: quire, severity: warning, principal: "billing"}
+          - exp_labels: {job: quire, namespace: shop, severity: warning, principal: "billing"}
             exp_annotations:
               summary: The certificate of user billing expires within 30 days.
               runbook: docs/monitoring.md#quireuserexpiring

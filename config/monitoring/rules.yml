@@ -207,15 +207,15 @@ groups:
           runbook: docs/monitoring.md#quireroundtripstooslow
 
       - alert: QuireCertificateExpiring
-        expr: min by (job, certificate) (quire_certificate_expiry_seconds) - time() < 30 * 86400
+        expr: min by (job, namespace, certificate) (quire_certificate_overdue_seconds) < time()
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "The {{ $labels.certificate }} certificate expires within 30 days."
+          summary: "The {{ $labels.certificate }} certificate expires soon, or has expired."
           runbook: docs/monitoring.md#quirecertificateexpiring
 
       - alert: QuireUserExpiring
-        expr: min by (job, principal) (quire_user_expiry_seconds) - time() < 30 * 86400
+        expr: min by (job, namespace, principal) (quire_user_expiry_seconds) - time() < 30 * 86400
         for: 15m
         labels: {severity: warning}
         annotations:
