@@ -3,9 +3,11 @@
 pub(crate) mod authority;
 pub(crate) mod certificates;
 pub(crate) mod clients;
+pub(crate) mod expiry;
 pub(crate) mod external;
 mod folder;
 pub(crate) mod issuers;
+mod java_pattern;
 pub(crate) mod join_secret;
 pub(crate) mod live;
 pub(crate) mod mapping_rules;

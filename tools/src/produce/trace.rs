@@ -6,6 +6,7 @@ use quire_broker::traces::otlp::{KIND_PRODUCER, Span};
 use quire_broker::traces::{Exporter, TraceParent};
 use quire_command::output;
 use quire_protocol::batch::{Header, Record};
+use quire_protocol::limits;
 
 /// How long the command waits for the trace collector before it exits.
 const EXPORT_TIME_MAX: Duration = Duration::from_secs(3);
@@ -56,7 +57,7 @@ impl Trace {
         let Some(exporter) = self.exporter else { return };
         self.span.end(has_failed.then_some("not every record was acknowledged"));
         exporter.add(self.span);
-        // Wait longer than the export's own timeout, so that it can report its error.
-        exporter.finish(2 * EXPORT_TIME_MAX).await;
+        // Wait longer than the name lookup and the export's own timeout, so that the export can report its error.
+        exporter.finish(limits::NAME_LOOKUP_TIME_MAX + 2 * EXPORT_TIME_MAX).await;
     }
 }
