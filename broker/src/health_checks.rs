@@ -1,6 +1,6 @@
 //! The table of all checks that report to operators.
 //!
-//! A check's name is stable: it is a label of the metric `quire_findings`, a field of the status, and a heading of `docs/findings.md`.
+//! A check's name is stable: it is a label of the metric `quire_findings`, a field of the status, and an entry of `docs/monitoring.md`.
 
 /// What a finding means for the operator.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
