@@ -1185,6 +1185,11 @@ pub struct ArchiveHead {
     /// Of the last archived frame.
     #[prost(uint32, tag = "8")]
     pub leader_epoch: u32,
+    /// No record before the offset deleted_end had a later timestamp than deleted_timestamp.
+    #[prost(uint64, tag = "9")]
+    pub deleted_end: u64,
+    #[prost(sint64, tag = "10")]
+    pub deleted_timestamp: i64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CatalogStored {

@@ -3,9 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::archive_job::OldestObject;
 use crate::frame::Chain;
 use crate::rpc::metadata as stored;
-use crate::{LeaderEpoch, Offset, Timestamp};
+use crate::{LeaderEpoch, Offset, Timestamp, limits};
 
 /// Names an object and its content.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -33,6 +34,20 @@ pub struct ArchiveHead {
     pub chain: Option<Chain>,
     /// The leader epoch of the last archived frame.
     pub leader_epoch: LeaderEpoch,
+    /// The timestamps in the objects that the manifest no longer lists.
+    pub deleted: DeletedTimes,
+}
+
+/// An upper bound on the timestamps of a partition's deleted records.
+///
+/// The bound names the offsets that it covers, so it stays true if a trim or an earlier release deletes more. The default covers no
+/// offset. A broker of level 6 drops the bound, which is safe, so the bound needs no feature level.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct DeletedTimes {
+    /// The bound covers the records before this offset.
+    pub end: Offset,
+    /// None of those records has a later timestamp.
+    pub highest: Timestamp,
 }
 
 /// The content of the object by which an active controller shows that it is running.
@@ -44,6 +59,26 @@ pub struct Renewal {
     pub interval: Duration,
     /// Whether the cluster may write catalogs. One that runs on older copies of its data directories only reads.
     pub is_writing: bool,
+}
+
+impl DeletedTimes {
+    /// Extends the bound to an object that is dropped from the manifest.
+    pub fn add(&mut self, object: &OldestObject) {
+        // One timestamp in the far future would otherwise make every later range incomplete.
+        let mut highest = object.max_timestamp.min(with_lead(object.max_append_time));
+        if object.start > self.end {
+            highest = DeletedTimes::bound_before(highest);
+        }
+        *self = DeletedTimes { end: self.end.max(object.end), highest: self.highest.max(highest) };
+    }
+
+    /// Returns the bound for deleted records whose timestamps are unknown, if the record after them has the timestamp `next`.
+    ///
+    /// Append times would give a bound for any disorder. But a mirror appends its whole history at once, so every read of that history
+    /// would report a loss.
+    pub fn bound_before(next: Timestamp) -> Timestamp {
+        with_lead(next)
+    }
 }
 
 impl ArchiveHead {
@@ -76,6 +111,8 @@ impl ArchiveHead {
             bytes: self.bytes,
             chain: self.chain.map(|chain| chain.0.to_vec()),
             leader_epoch: self.leader_epoch.0,
+            deleted_end: self.deleted.end.0,
+            deleted_timestamp: self.deleted.highest.0,
         }
     }
 
@@ -93,6 +130,10 @@ impl ArchiveHead {
             bytes: stored.bytes,
             chain: stored.chain.map(<[u8; 32]>::try_from).transpose().ok()?.map(Chain),
             leader_epoch: LeaderEpoch(stored.leader_epoch),
+            deleted: DeletedTimes {
+                end: Offset(stored.deleted_end),
+                highest: Timestamp(stored.deleted_timestamp),
+            },
         };
         head.is_valid().then_some(head)
     }
@@ -104,4 +145,8 @@ impl ArchiveHead {
             && i64::try_from(self.generation).is_ok()
             && (self.is_empty() || self.manifest.is_some())
     }
+}
+
+fn with_lead(time: Timestamp) -> Timestamp {
+    Timestamp(time.0.saturating_add(limits::DELETED_TIMESTAMP_LEAD_MAX.as_millis() as i64))
 }

@@ -145,10 +145,14 @@ pub struct ManifestSummary {
 /// The first object of a manifest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct OldestObject {
+    /// Its first offset.
+    pub start: Offset,
     /// The offset after its last frame.
     pub end: Offset,
     /// Its size.
     pub bytes: u64,
+    /// The largest timestamp of its records.
+    pub max_timestamp: Timestamp,
     /// The latest append time of its frames.
     pub max_append_time: Timestamp,
 }

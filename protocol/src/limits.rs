@@ -160,7 +160,8 @@ pub const COLD_READ_MEMORY_BYTES_DEFAULT: usize = 64 * 1024 * 1024;
 /// A timestamp lookup assumes that the records of a stored batch without a max timestamp are at most this far
 /// ahead of their append time. Kafka rejects later ones by default.
 pub const UNSET_TIMESTAMP_LEAD_MAX: Duration = Duration::from_secs(60 * 60);
-/// A deleted record counts as at most this much later than its append, which is the default limit for new records.
+/// A deleted record counts as at most this much later than its append, which is the default limit for new records. If its
+/// timestamp is unknown, it counts as this much later than the next record.
 pub const DELETED_TIMESTAMP_LEAD_MAX: Duration = Duration::from_secs(3600);
 /// Concurrent timestamp lookups, broker-wide. Each holds a batch and its decompressed records.
 pub const TIME_LOOKUPS_MAX: usize = 2;

@@ -97,6 +97,16 @@ impl Manifest {
         self.pages.iter().map(|page| page.bytes).chain(self.objects.iter().map(|object| object.bytes)).sum()
     }
 
+    /// Returns the first offset of the listed objects, which may begin with trimmed records.
+    pub fn listed_start(&self) -> Offset {
+        let first = self
+            .pages
+            .first()
+            .map(|page| &page.offsets)
+            .or(self.objects.first().map(|object| &object.offsets));
+        first.map_or(self.start, |offsets| offsets.start)
+    }
+
     /// Returns the first offset after the archived ones.
     pub fn end(&self) -> Offset {
         let last =

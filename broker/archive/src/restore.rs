@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use bytes::Bytes;
-use quire_protocol::archive::ArchiveHead;
+use quire_protocol::archive::{ArchiveHead, DeletedTimes};
 use quire_protocol::batch::{BatchHeader, Marker};
 use quire_protocol::cut::{Cut, PartitionCut};
 use quire_protocol::frame::{FrameHeader, FrameSeed, Placement};
@@ -39,6 +39,7 @@ pub struct PartitionPlan {
     pub open: Vec<OpenTransaction>,
     pub(crate) id: TopicPartition,
     pub(crate) leader_epoch: LeaderEpoch,
+    deleted: DeletedTimes,
     /// `None` if no record is restored.
     tail: Option<Tail>,
 }
@@ -88,7 +89,7 @@ impl PartitionPlan {
         let tail = Tail::load(bucket, id, head, end.min(head.end)).await?;
         open.retain(|_| tail.is_some());
         let offsets = head.start..tail.as_ref().map_or(head.start, |tail| tail.last.next_offset());
-        Ok(PartitionPlan { offsets, open, id, leader_epoch: head.leader_epoch, tail })
+        Ok(PartitionPlan { offsets, open, id, leader_epoch: head.leader_epoch, deleted: head.deleted, tail })
     }
 
     /// Returns when the last restored frame was appended.
@@ -104,12 +105,13 @@ impl PartitionPlan {
         now: Timestamp,
         random: u64,
     ) -> Result<ArchiveHead, ArchiveError> {
-        let PartitionPlan { offsets: Range { start, end }, open, id, leader_epoch, tail } = self;
+        let PartitionPlan { offsets: Range { start, end }, open, id, leader_epoch, deleted, tail } = self;
         let Some(Tail { mut manifest, object, mut footer, frames, mut last }) = tail else {
             return Ok(ArchiveHead {
                 generation: u64::from(start > Offset::ZERO),
                 start,
                 end,
+                deleted,
                 ..ArchiveHead::default()
             });
         };
@@ -150,6 +152,7 @@ impl PartitionPlan {
             bytes: manifest.bytes(),
             chain: Some(last.chain),
             leader_epoch: last.leader_epoch,
+            deleted,
         })
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! That costs at most one object and one manifest. The later objects stay for the earlier restore points, until a sweep removes them.
 
-use quire_protocol::archive::ArchiveHead;
+use quire_protocol::archive::{ArchiveHead, DeletedTimes};
 use quire_protocol::{LeaderEpoch, Offset, Timestamp, TopicPartition};
 
 use crate::names::{self, ObjectKind, ObjectName};
@@ -59,6 +59,9 @@ impl Rewind {
         }
 
         let manifest = Manifest { generation, written_at: now, ..kept };
+        // New records get the offsets from `to` on, so the bound must not cover them.
+        let deleted =
+            if self.head.deleted.end <= self.to { self.head.deleted } else { DeletedTimes::default() };
         Ok(ArchiveHead {
             generation,
             manifest: Some(store_manifest(bucket, name(ObjectKind::Manifest), &manifest).await?),
@@ -67,6 +70,7 @@ impl Rewind {
             bytes: manifest.bytes(),
             chain: last.map(|last| last.chain),
             leader_epoch: last.map_or(self.head.leader_epoch, |last| last.leader_epoch),
+            deleted,
         })
     }
 }

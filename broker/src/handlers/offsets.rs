@@ -108,9 +108,7 @@ impl<'a> OffsetFinder<'a> {
         let partition =
             self.caller.context.partitions.leader_replica(TopicPartition { topic: self.topic, partition })?;
         let has_deleted = match at {
-            OffsetSpec::Timestamp(from) => {
-                time_ranges::has_deleted(self.caller, &partition, from, first).await?
-            }
+            OffsetSpec::Timestamp(from) => time_ranges::has_deleted(self.caller, &partition, from).await?,
             _ => false,
         };
         // A client looks up the end for a read from the beginning.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quire_host::clock::{Clock, SystemClock};
+use quire_protocol::archive::DeletedTimes;
 use quire_protocol::transaction::IsolationLevel;
 use quire_protocol::{Offset, TimeRange, Timestamp};
 use quire_shard::PartitionHandle;
@@ -10,8 +10,8 @@ use quire_shard::error::Result;
 use tokio::time::{Instant, timeout_at};
 
 use super::caller::Caller;
-use super::offsets::{FoundOffset, look_up};
-use super::reading::readable_end;
+use super::offsets::{find_by_timestamp, look_up};
+use super::reading::{archived, readable_end};
 
 /// How long a request waits for logs whose lowest timestamps must be read first. The read continues, and serves later requests.
 const END_LOOKUP_TIME_MAX: Duration = Duration::from_secs(3);
@@ -38,12 +38,11 @@ pub(super) async fn find_end(
     Some(found.unwrap_or_else(|| partition.reader().log_start().clamp(start, end)))
 }
 
-/// Returns whether a deleted record had the timestamp `from` or a later one. `first` is the result of the lookup of that time.
+/// Returns whether a deleted record had the timestamp `from` or a later one. If the timestamps are unknown, this errs towards a loss.
 pub(super) async fn has_deleted(
     caller: &Caller,
     partition: &PartitionHandle,
     from: Timestamp,
-    first: FoundOffset,
 ) -> Result<bool> {
     let log_start = partition.log_start();
     if log_start == Offset::ZERO {
@@ -58,12 +57,11 @@ pub(super) async fn has_deleted(
             return Ok(has_deleted);
         }
     }
+    if let Some(has_deleted) = Box::pin(archived::has_deleted_since(caller, partition, from)).await? {
+        return Ok(has_deleted);
+    }
 
-    // Without the deleted timestamps, assume that they rose towards the oldest record. Retention by time deletes no young record.
-    let config = partition.config();
-    let now = SystemClock::new().now().timestamp;
-    let age = Duration::from_millis(now.0.saturating_sub(from.0).max(0) as u64);
-    let is_retained =
-        config.retention_bytes.is_none() && config.retention.is_some_and(|retention| age < retention);
-    Ok(first.offset == log_start && first.timestamp != from && !is_retained)
+    // Another replica, a mirror's source or an earlier release has deleted the records.
+    let oldest = find_by_timestamp(caller, partition, Timestamp(0), IsolationLevel::ReadUncommitted).await?;
+    Ok(oldest.timestamp == Timestamp::NONE || from <= DeletedTimes::bound_before(oldest.timestamp))
 }

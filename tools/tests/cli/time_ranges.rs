@@ -358,6 +358,49 @@ fn a_range_of_time_is_exact_in_compacted_and_archived_logs() {
     compare_all_ways(&[Log::Compacted, Log::Archived]);
 }
 
+/// The records are far younger than the retention, and the second trim deletes a record that is later than the oldest remaining one.
+#[test]
+fn a_trim_of_archived_records_is_reported_for_exactly_their_times() {
+    let [data, bucket] = [(); 2].map(|()| Home::new());
+    let Rig { dev, runtime, client } =
+        &Rig::start(&["--data", path(data.path()), "--archive", path(bucket.path())]);
+    let run = |line: &str| dev.home.stdout(&words(line));
+    let archived = |field: &str| {
+        let status = dev.home.stdout_unchecked(&words("archive status t --json"));
+        serde_json::from_str::<Value>(&status).expect("one object")["topics"][0]["partitions"][0][field]
+            .as_u64()
+    };
+    let start = time::now().0 - 1_000_000;
+    let is_reported = |from: i64| {
+        let line = format!("consume t --from {}", time::show(Timestamp(start + from)));
+        let output = dev.home.quire(&words(&line)).output().expect("it runs");
+        assert!(output.status.success() || text(&output.stderr).contains("were deleted"), "{output:?}");
+        !output.status.success()
+    };
+
+    // Each checkpoint uploads one object. The batches of an idempotent producer would stay on the disk for ten minutes.
+    run("topic create t --partitions 1 -c segment.bytes=65536 -c local.retention.bytes=1");
+    let producer = runtime.block_on(async { client.producer().idempotent(false).build() });
+    for times in [[10, 20], [50, 30], [60, 70], [80, 90]] {
+        for time in times {
+            let record = Record::new("key", vec![b'x'; 60_000]).with_timestamp(Timestamp(start + time));
+            runtime.block_on(async { producer.send("t", record).await }).expect("it is acknowledged");
+        }
+        run("archive checkpoint");
+    }
+    block_until("two objects are only in the archive", || archived("local_start") >= Some(4));
+
+    // Only the head has the timestamps of a dropped object.
+    let bytes = archived("bytes");
+    run("topic trim t --before 2 --yes");
+    block_until("the first object is dropped", || archived("bytes") < bytes);
+    assert_eq!([10, 20, 21].map(is_reported), [true, true, false]);
+
+    // The second object stays, with a trimmed record.
+    run("topic trim t --before 3 --yes");
+    assert_eq!([40, 50, 51].map(is_reported), [true, true, false]);
+}
+
 #[test]
 fn timestamps_beyond_the_limits_are_refused() {
     let dev = Dev::with_partitions("t", "1");

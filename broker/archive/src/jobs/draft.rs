@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use quire_protocol::archive::{ArchiveHead, ObjectRef};
+use quire_protocol::archive::{ArchiveHead, DeletedTimes, ObjectRef};
 use quire_protocol::archive_job::{JobReport, ManifestSummary, OldestObject};
 use quire_protocol::{Offset, Timestamp};
 use quire_storage::Residency;
@@ -24,12 +24,14 @@ pub(super) struct Draft<'a> {
     pub(super) manifest: Manifest,
     /// The stored manifest that the draft started from.
     pub(super) base: Option<Retired>,
+    /// The timestamps in the objects that the manifest no longer lists.
+    pub(super) deleted: DeletedTimes,
     named: u64,
 }
 
 impl<'a> Draft<'a> {
     pub(super) fn empty(context: JobContext<'a>) -> Draft<'a> {
-        Draft { context, manifest: Manifest::default(), base: None, named: 0 }
+        Draft { context, manifest: Manifest::default(), base: None, deleted: context.head.deleted, named: 0 }
     }
 
     pub(super) async fn load(context: JobContext<'a>) -> Result<Draft<'a>> {
@@ -65,6 +67,13 @@ impl<'a> Draft<'a> {
 
     /// Drops all objects, so that the next one starts at `start`.
     pub(super) fn restart_at(&mut self, start: Offset) {
+        let pages = self.manifest.pages.iter().map(OldestObject::from);
+        for entry in pages.chain(self.manifest.objects.iter().map(OldestObject::from)) {
+            if entry.end <= start {
+                self.deleted.add(&entry);
+            }
+        }
+
         self.manifest = Manifest {
             start,
             retired: std::mem::take(&mut self.manifest.retired),
@@ -102,7 +111,7 @@ impl<'a> Draft<'a> {
         let stored = store_manifest(bucket, name, manifest).await?;
         self.base =
             Some(Retired { manifest: stored.clone(), generation: manifest.generation, written_at: now });
-        let head = head_of(manifest, stored, head);
+        let head = ArchiveHead { deleted: self.deleted, ..head_of(manifest, stored, head) };
         self.describe(Some(head)).await
     }
 
@@ -159,17 +168,30 @@ pub(super) fn head_of(manifest: &Manifest, stored: ObjectRef, previous: &Archive
         bytes: manifest.bytes(),
         chain: last.map(|object| object.end_chain).or(previous.chain.filter(|_| previous.end == end)),
         leader_epoch: manifest.epochs.latest().map_or(previous.leader_epoch, |latest| latest.epoch),
+        deleted: previous.deleted,
     }
 }
 
 impl From<&ObjectEntry> for OldestObject {
     fn from(entry: &ObjectEntry) -> OldestObject {
-        OldestObject { end: entry.offsets.end, bytes: entry.bytes, max_append_time: entry.max_append_time }
+        OldestObject {
+            start: entry.offsets.start,
+            end: entry.offsets.end,
+            bytes: entry.bytes,
+            max_timestamp: entry.max_timestamp,
+            max_append_time: entry.max_append_time,
+        }
     }
 }
 
 impl From<&PageEntry> for OldestObject {
     fn from(entry: &PageEntry) -> OldestObject {
-        OldestObject { end: entry.offsets.end, bytes: entry.bytes, max_append_time: entry.max_append_time }
+        OldestObject {
+            start: entry.offsets.start,
+            end: entry.offsets.end,
+            bytes: entry.bytes,
+            max_timestamp: entry.max_timestamp,
+            max_append_time: entry.max_append_time,
+        }
     }
 }

@@ -1,5 +1,6 @@
 //! Drops the oldest objects from the manifest. A sweep deletes them after the grace period.
 
+use quire_protocol::archive::DeletedTimes;
 use quire_protocol::archive_job::OldestObject;
 use quire_protocol::{Offset, Timestamp};
 
@@ -12,6 +13,7 @@ struct Retention {
     before: Option<Timestamp>,
     /// The bytes by which the partition exceeds `retention.bytes`.
     excess: u64,
+    deleted: DeletedTimes,
     has_dropped: bool,
 }
 
@@ -27,7 +29,8 @@ pub(super) async fn expire(
         }
         None => 0,
     };
-    let mut retention = Retention { start: head.start, before, excess, has_dropped: false };
+    let mut retention =
+        Retention { start: head.start, before, excess, deleted: draft.deleted, has_dropped: false };
     loop {
         retention.apply(&mut draft.manifest.pages);
         let Some(entry) = draft.manifest.pages.first() else {
@@ -51,6 +54,7 @@ pub(super) async fn expire(
         return Ok(JobOutput::default());
     }
     draft.manifest.start = retention.start;
+    draft.deleted = retention.deleted;
     draft.store().await
 }
 
@@ -71,6 +75,7 @@ impl Retention {
         if is_expired {
             self.start = self.start.max(oldest.end);
             self.excess = self.excess.saturating_sub(oldest.bytes);
+            self.deleted.add(oldest);
             self.has_dropped = true;
         }
         is_expired

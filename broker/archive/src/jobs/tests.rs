@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
+use quire_protocol::archive::DeletedTimes;
 use quire_protocol::archive_job::{ManifestSummary, UploadRange};
 use quire_protocol::batch::{BatchBuilder, BatchHeader, Compression, Record, TimestampType};
 use quire_protocol::{PartitionIndex, TopicId};
@@ -300,8 +301,44 @@ fn age_and_trims_drop_whole_objects_at_every_position() {
             (leader.head.start.0, summary.oldest.unwrap().end.0),
             (if is_trim { to } else { first }, first + 2)
         );
+        assert_eq!(leader.head.deleted, deleted_times(first, first as i64 - 1));
         leader.assert_archived_from(first);
     }
+}
+
+fn deleted_times(end: u64, highest: i64) -> DeletedTimes {
+    DeletedTimes { end: Offset(end), highest: Timestamp(highest) }
+}
+
+#[test]
+fn deleted_times_cover_only_the_offsets_that_were_archived() {
+    let mut leader = Leader::with_records(8);
+    leader.upload_all();
+    leader.append_keys(0..6);
+    leader.head = leader.head.trimmed(Offset(10));
+    leader.upload_all();
+    assert_eq!(leader.head.deleted, deleted_times(8, 7));
+    assert_eq!(leader.manifest().listed_start(), Offset(10));
+
+    // The timestamps of the offsets 8 and 9 are unknown, so the next object's bound is wider.
+    leader.head = leader.head.trimmed(Offset(12));
+    leader.commit(AFTER_TRIM);
+    assert_eq!(leader.head.deleted, deleted_times(12, 11 + HOUR_MS));
+}
+
+#[test]
+fn deleted_times_return_after_an_earlier_release_has_dropped_them() {
+    let mut leader = Leader::with_records(8);
+    leader.upload_all();
+    leader.head = leader.head.trimmed(Offset(2));
+    leader.commit(AFTER_TRIM);
+    let mut stored = leader.head.to_stored();
+    assert_eq!(ArchiveHead::from_stored(stored.clone()).unwrap().deleted, deleted_times(2, 1));
+
+    (stored.deleted_end, stored.deleted_timestamp) = (0, 0);
+    leader.head = ArchiveHead::from_stored(stored).unwrap().trimmed(Offset(4));
+    leader.commit(AFTER_TRIM);
+    assert_eq!(leader.head.deleted, deleted_times(4, 3 + HOUR_MS));
 }
 
 #[test]

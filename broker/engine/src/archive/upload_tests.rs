@@ -31,7 +31,13 @@ fn upload(below: u64) -> ArchiveJob {
 }
 
 fn with_oldest() -> ManifestSummary {
-    let oldest = OldestObject { end: Offset(2), bytes: 100, max_append_time: Timestamp(0) };
+    let oldest = OldestObject {
+        start: Offset(0),
+        end: Offset(2),
+        bytes: 100,
+        max_timestamp: Timestamp(0),
+        max_append_time: Timestamp(0),
+    };
     ManifestSummary { oldest: Some(oldest), ..ManifestSummary::default() }
 }
 

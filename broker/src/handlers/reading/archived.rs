@@ -51,6 +51,34 @@ pub(crate) async fn offset_at_time(
     Ok(None)
 }
 
+/// Returns whether a record before the log start had this timestamp or a later one. `None` if the archive lacks some of the timestamps.
+pub(crate) async fn has_deleted_since(
+    caller: &Caller,
+    partition: &PartitionHandle,
+    time: Timestamp,
+) -> Result<Option<bool>> {
+    let log = open(caller, partition);
+    let Some(head) = log.as_ref().map(|log| log.head.clone()).or_else(|| partition.archive_head()) else {
+        return Ok(None);
+    };
+    let deleted = head.deleted;
+    if deleted.end > Offset::ZERO && deleted.highest >= time {
+        return Ok(Some(true));
+    }
+    if deleted.end >= partition.log_start() {
+        return Ok(Some(false));
+    }
+
+    // A trim leaves its records in the listed objects, until those are dropped as a whole.
+    let Some(mut log) = log else { return Ok(None) };
+    if log.manifest().await?.listed_start() > deleted.end {
+        return Ok(None);
+    }
+    log.end = head.start;
+    let found = offset_at_time(caller, &log, deleted.end, time, IsolationLevel::ReadUncommitted).await?;
+    Ok(Some(found.is_some_and(|(offset, _)| offset < head.start)))
+}
+
 /// Returns an upper bound on the timestamps of the archived records.
 pub(crate) async fn max_timestamp(log: &ArchivedLog) -> Result<Option<Timestamp>> {
     let manifest = log.manifest().await?;

@@ -6,7 +6,7 @@ use quire_engine::controller::archive::HeadProposal;
 use quire_engine::controller::brokers::recovery::recover_from_survivor;
 use quire_engine::controller::image::archive::ArchivePolicy;
 use quire_protocol::Offset;
-use quire_protocol::archive::{ArchiveHead, ObjectRef};
+use quire_protocol::archive::{ArchiveHead, DeletedTimes, ObjectRef};
 use quire_protocol::frame::Chain;
 
 use super::*;
@@ -38,6 +38,7 @@ fn head(generation: u64, start: u64, end: u64) -> ArchiveHead {
         bytes: 99,
         chain,
         leader_epoch: LeaderEpoch(1),
+        deleted: DeletedTimes::default(),
     }
 }
 
