@@ -214,7 +214,7 @@ pub mod standby_request {
         /// For the offsets at which these mirrors were promoted.
         #[prost(message, tag = "2")]
         Promotions(super::TopicIds),
-        /// A group. For the user who has its records copied into dead letters.
+        /// A group. For the user who has its records copied into dead letters, and for its automatic settings.
         #[prost(string, tag = "3")]
         CopyUser(::prost::alloc::string::String),
         /// For the topics that were deleted or promoted.
@@ -258,6 +258,9 @@ pub struct StandbyResponse {
     /// The start of the next page of users, if there is one.
     #[prost(string, optional, tag = "24")]
     pub next_user: ::core::option::Option<::prost::alloc::string::String>,
+    /// With copy_user: the settings that the group got when it was created, and that no user has changed since.
+    #[prost(string, repeated, tag = "25")]
+    pub automatic_settings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SourcePoint {

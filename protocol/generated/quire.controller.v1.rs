@@ -679,6 +679,8 @@ pub struct CopyGroupSettings {
     pub settings: ::prost::alloc::collections::BTreeMap<::prost::alloc::string::String, ::prost::alloc::string::String>,
     #[prost(string, tag = "3")]
     pub principal: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "4")]
+    pub automatic: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct StoreMirrorPoints {

@@ -122,10 +122,12 @@ pub(crate) fn promotions(caller: &Caller, topics: BTreeSet<TopicId>) -> Vec<Prom
     readable.filter_map(|topic| describe_promotion(topic)).collect()
 }
 
-/// Returns the user who has a group's records copied into dead letters.
-pub(crate) fn copy_user(caller: &Caller, group: &str) -> Result<String> {
+/// Returns the user who has a group's records copied into dead letters, and the names of the group's automatic settings.
+pub(crate) fn group_notes(caller: &Caller, group: &str) -> Result<(String, Vec<String>)> {
     access::authorize(caller, Operation::DescribeConfigs, Resource::Group(group))?;
-    Ok(caller.image().copy_user(group).unwrap_or_default().to_owned())
+    let image = caller.image();
+    let automatic = image.automatic_settings(group).map(str::to_owned).collect();
+    Ok((image.copy_user(group).unwrap_or_default().to_owned(), automatic))
 }
 
 /// Returns whether each user of a page is revoked, and the start of the next page.

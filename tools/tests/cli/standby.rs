@@ -304,6 +304,39 @@ fn a_return_saves_only_the_aborted_records_of_a_transaction_that_alternates_with
 
 #[test]
 #[ignore = "slow; the gate runs it in cli-tests"]
+fn a_standby_lists_the_origin_of_a_letter_before_it_has_the_letter() {
+    let (primary, standby) = Site::pair();
+    primary.run("topic create dlq.g --partitions 1");
+    standby.run("mirror start old dlq.g");
+    let steps = [("a", "a", Some("a,own")), ("a,b", "a,b,own", None)];
+
+    for (index, (at_source, expected, own)) in (0..).zip(steps) {
+        // The brokers add an origin in this way before its first letter.
+        primary.run(&format!("topic alter dlq.g --config dead.letter.origins={at_source}"));
+        primary.produce("dlq.g", index..index + 1);
+        standby.await_output("consume dlq.g", &numbered(0..index + 1));
+        assert_eq!(standby.json("topic describe dlq.g", 0)[0]["config"]["dead.letter.origins"], expected);
+        if let Some(own) = own {
+            standby.run(&format!("topic alter dlq.g --config dead.letter.origins={own}"));
+        }
+    }
+}
+
+#[test]
+#[ignore = "slow; the gate runs it in cli-tests"]
+fn a_dead_letter_topic_that_is_made_in_advance_on_a_standby_is_guarded() {
+    let (primary, standby) = Site::pair();
+    primary.run("acl add anonymous describe-configs --all-groups");
+    primary.produce("t", 0..1);
+    primary.run("group reset mailers --share --topic t --to 0");
+    standby.run("topic create dlq.mailers --partitions 1 --config errors.deadletterqueue.group.enable=true");
+    standby.run("mirror start old t");
+    standby.await_output("group config mailers", "dlq.mailers");
+    assert_eq!(standby.json("group config mailers", 0), primary.json("group config mailers", 0));
+}
+
+#[test]
+#[ignore = "slow; the gate runs it in cli-tests"]
 fn a_share_group_loses_a_copied_setting_and_keeps_its_own() {
     let (primary, standby) = Site::pair();
     primary.run("acl add anonymous describe-configs --all-groups");

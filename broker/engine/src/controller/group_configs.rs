@@ -1,6 +1,7 @@
 //! Handles changes of the settings of groups.
 
 use core::net::IpAddr;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use quire_protocol::{CollectBTree, group_name, limits};
@@ -44,7 +45,7 @@ pub(super) fn change(image: &Image, request: ChangeGroupConfig) -> Result<Vec<Re
     let invalid = |why| Refusal::InvalidGroupConfig { why };
     group_name::check_len(&group).map_err(|why| invalid(why.to_string()))?;
     let mut overrides = before.clone();
-    set_note(&mut overrides, AUTOMATIC, (!automatic.is_empty()).then(|| Vec::from_iter(automatic).join(",")));
+    set_automatic(&mut overrides, automatic);
     overrides.retain(|name, _| is_note(name) || !unset.contains(name));
     for (name, value) in set {
         let value =
@@ -79,16 +80,19 @@ pub(super) fn change(image: &Image, request: ChangeGroupConfig) -> Result<Vec<Re
 }
 
 /// Gives a group the settings of a mirror's source. It removes the others, unless an operator has changed the group here.
+/// `automatic` names the settings that no user has chosen at the source.
 pub(super) fn copy(
     image: &Image,
     group: String,
     mut set: Overrides,
     principal: String,
+    automatic: &BTreeSet<String>,
 ) -> Result<Vec<Record>> {
     let before = image.group_overrides(&group);
     let others = image.group_settings_beyond(&group, &set);
     let is_exact = others.is_empty() || image.has_only_copied_settings(&group);
     let unset = if is_exact { others } else { Vec::new() };
+    let copied = set.keys().cloned().collect_set();
     if principal.is_empty() || image.copy_user(&group) == Some(&principal) {
         set.retain(|name, value| before.get(name) != Some(value));
     }
@@ -98,9 +102,13 @@ pub(super) fn copy(
     )?;
 
     let after = image.with_records(&records);
+    let mut overrides = after.group_overrides(&group).clone();
+    let own = after.automatic_settings(&group).filter(|name| !copied.contains(*name)).map(str::to_owned);
+    set_automatic(&mut overrides, own.chain(automatic.intersection(&copied).cloned()).collect_set());
     if is_exact && !after.has_only_copied_settings(&group) {
-        let mut overrides = after.group_overrides(&group).clone();
         overrides.insert(MIRRORED.to_owned(), String::new());
+    }
+    if overrides != *after.group_overrides(&group) {
         records.push(Record::GroupConfigChanged { group, overrides });
     }
     Ok(records)
@@ -129,6 +137,10 @@ fn check_room(image: &Image, principal: &str) -> Result<()> {
 fn copy_destination(overrides: &Overrides) -> Option<Arc<str>> {
     let config = GroupConfig::from_overrides(overrides).share;
     config.dead_letter_topic.filter(|_| config.copies_record)
+}
+
+fn set_automatic(overrides: &mut Overrides, names: BTreeSet<String>) {
+    set_note(overrides, AUTOMATIC, (!names.is_empty()).then(|| Vec::from_iter(names).join(",")));
 }
 
 fn set_note(overrides: &mut Overrides, name: &str, value: Option<String>) {

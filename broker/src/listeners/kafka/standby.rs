@@ -52,7 +52,9 @@ async fn dispatch(client: &Client, StandbyMessage(bytes): StandbyMessage) -> Res
         Body::UsersFrom(first) => {
             (response.users, response.next_user) = standby::list_users(&client.caller, &first)?
         }
-        Body::CopyUser(group) => response.copy_user = standby::copy_user(&client.caller, &group)?,
+        Body::CopyUser(group) => {
+            (response.copy_user, response.automatic_settings) = standby::group_notes(&client.caller, &group)?
+        }
     }
     Ok(response)
 }

@@ -12,7 +12,7 @@ use quire_shard::Permit;
 
 use super::partition::{LedPartition, RunningStep};
 use super::round::{LONG_FETCH_WAIT, Round, RoundResult, SourceBroker};
-use super::{Copier, Event, TICK};
+use super::{Copier, Event, TICK, letter_origins};
 use crate::mirror::source::{Connection, FetchLimits, SourceMetadata};
 
 /// The records of one fetch, and of the fetches from all brokers of a source together (bytes).
@@ -153,6 +153,7 @@ impl Copier {
         (link.is_asking, link.next_round_at) = (true, now.time + delay + ROUND_INTERVAL_MIN);
         let clock = self.mirrors.clock.clone();
         let memory = self.memory.clone();
+        let metadata = self.mirrors.cluster.metadata.clone();
         self.tasks.spawn(
             async move {
                 if !delay.is_zero() {
@@ -164,7 +165,10 @@ impl Copier {
                         Some(connection) => connection,
                         None => link_id.broker.connect(&source).await?,
                     };
-                    round.run(connection, limits).await.map_err(|error| error.to_string())
+                    let mut result =
+                        round.run(connection, limits).await.map_err(|error| error.to_string())?;
+                    let copied = letter_origins::copy(&metadata, &partitions, &mut result).await;
+                    copied.map(|()| result).map_err(|error| error.to_string())
                 };
                 let result = asking.await;
                 // Reserved after the fetch, because an idle fetch would hold memory while it waits.

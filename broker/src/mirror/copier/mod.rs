@@ -3,6 +3,7 @@
 //! One loop for each source owns the partitions' machines. It runs their steps as tasks, and applies the results as events. Fetches
 //! and appends follow each other at once; everything else waits for the next tick.
 
+mod letter_origins;
 mod links;
 mod local;
 mod partition;

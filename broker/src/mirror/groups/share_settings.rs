@@ -12,7 +12,7 @@ use quire_host::metadata_log::{Metadata, ProposeError};
 use quire_protocol::CollectBTree;
 
 use super::GroupCopier;
-use crate::mirror::source::{Source, explain};
+use crate::mirror::source::{GroupNotes, Source, explain};
 
 impl GroupCopier {
     /// Returns warnings about the settings that no later round will copy either.
@@ -58,11 +58,15 @@ impl GroupCopier {
                 Err(why) => problems.push(why),
             }
         }
-        // That user must be allowed to read the topics here too, or a failover would show it their records.
-        let principal = match set.contains_key(keys::COPY_RECORD) {
-            true => source.copy_user(group).await.map_err(|error| error.to_string())?,
-            false => String::new(),
+
+        // Both notes decide who can read the group's dead letters after a failover.
+        let GroupNotes { copy_user: principal, mut automatic } = match set.is_empty() {
+            true => GroupNotes::default(),
+            false => source.group_notes(group).await.map_err(|error| error.to_string())?,
         };
+        automatic.retain(|name| set.contains_key(name));
+        let stored_automatic = image.automatic_settings(group).filter(|name| set.contains_key(*name));
+        let has_other_automatic = stored_automatic.map(str::to_owned).collect_set() != automatic;
         let stored = image.group_overrides(group);
         let has_other_user = !principal.is_empty() && image.copy_user(group) != Some(&principal);
         let has_changes = set.iter().any(|(name, value)| has_other_user || stored.get(name) != Some(value));
@@ -70,11 +74,12 @@ impl GroupCopier {
         // Copied settings must be removed, or equal ones must be noted as copies.
         let is_note_outdated = has_others == image.has_only_copied_settings(group);
 
-        if is_note_outdated || has_changes {
+        if is_note_outdated || has_changes || has_other_automatic {
             let request = MirrorRequest::CopyGroupSettings {
                 group: group.to_owned(),
                 settings: set.clone(),
                 principal,
+                automatic,
             };
             match metadata.propose(Request::Mirror(request)).await {
                 Ok(_) => {}

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
 use kafka_protocol::messages::describe_configs_response::DescribeConfigsResult;
 use kafka_protocol::messages::{
-    DescribeAclsRequest, DescribeClientQuotasRequest, DescribeConfigsRequest,
+    DescribeAclsRequest, DescribeClientQuotasRequest, DescribeConfigsRequest, DescribeConfigsResponse,
     DescribeUserScramCredentialsRequest,
 };
 use quire_engine::controller::image::logins::ScramMechanism;
@@ -13,7 +13,7 @@ use quire_kafka::Call;
 use quire_kafka::SaslMechanism;
 use quire_protocol::{CollectBTree, limits, topic_config};
 
-use super::{NO_VALID_RESULT, ResponseError, Source, SourceError, check_code, wire_name};
+use super::{Connection, NO_VALID_RESULT, ResponseError, Source, SourceError, check_code, wire_name};
 
 const TOPIC_RESOURCE: i8 = 2;
 const BROKER_RESOURCE: i8 = 4;
@@ -25,6 +25,7 @@ const GROUP_OVERRIDE: i8 = 8;
 const ANY: i8 = 1;
 const TOPICS_AT_ONCE: usize = 500;
 
+type DescribedSettings = BTreeMap<String, Result<SourceTopicSettings, ResponseError>>;
 type SettingsByName = BTreeMap<String, Result<BTreeMap<String, String>, ResponseError>>;
 
 /// The settings of a source's topic.
@@ -97,24 +98,11 @@ impl Source {
         self.settings_of(GROUP_RESOURCE, groups).await.map(values_only)
     }
 
-    async fn settings_of(
-        &self,
-        kind: i8,
-        names: &[String],
-    ) -> Result<BTreeMap<String, Result<SourceTopicSettings, ResponseError>>, SourceError> {
-        let mut results = names.iter().map(|name| (name.clone(), Err(NO_VALID_RESULT))).collect_map();
-        let resource =
-            DescribeConfigsResource::default().with_resource_type(kind).with_configuration_keys(None);
+    async fn settings_of(&self, kind: i8, names: &[String]) -> Result<DescribedSettings, SourceError> {
+        let mut results = DescribedSettings::new();
         for chunk in names.chunks(TOPICS_AT_ONCE) {
-            let resources =
-                chunk.iter().map(|name| resource.clone().with_resource_name(wire_name(name))).collect();
-            let request = DescribeConfigsRequest::default().with_resources(resources);
-            for mut described in self.describe(&request, "read settings", |_| 0).await?.results {
-                described.configs.retain(|it| kind != GROUP_RESOURCE || it.config_source == GROUP_OVERRIDE);
-                if let Some(result) = results.get_mut(described.resource_name.as_str()) {
-                    *result = parse_settings(&described);
-                }
-            }
+            let response = self.describe(&settings_request(kind, chunk), "read settings", |_| 0).await?;
+            results.extend(parse_response(kind, chunk, response));
         }
         Ok(results)
     }
@@ -198,7 +186,40 @@ impl Source {
     }
 }
 
-fn values_only(all: BTreeMap<String, Result<SourceTopicSettings, ResponseError>>) -> SettingsByName {
+impl Connection {
+    /// Like [`Source::describe_topic_settings`], from the metadata of this broker.
+    pub(crate) async fn topic_settings(
+        &mut self,
+        topics: &[String],
+    ) -> Result<DescribedSettings, SourceError> {
+        let mut results = DescribedSettings::new();
+        for chunk in topics.chunks(TOPICS_AT_ONCE) {
+            let response = self.call(settings_request(TOPIC_RESOURCE, chunk)).await?;
+            results.extend(parse_response(TOPIC_RESOURCE, chunk, response));
+        }
+        Ok(results)
+    }
+}
+
+fn settings_request(kind: i8, names: &[String]) -> DescribeConfigsRequest {
+    let resource = DescribeConfigsResource::default().with_resource_type(kind).with_configuration_keys(None);
+    let resources = names.iter().map(|name| resource.clone().with_resource_name(wire_name(name)));
+    DescribeConfigsRequest::default().with_resources(resources.collect())
+}
+
+/// Returns a result for each of the names.
+fn parse_response(kind: i8, names: &[String], response: DescribeConfigsResponse) -> DescribedSettings {
+    let mut results = names.iter().map(|name| (name.clone(), Err(NO_VALID_RESULT))).collect_map();
+    for mut described in response.results {
+        described.configs.retain(|it| kind != GROUP_RESOURCE || it.config_source == GROUP_OVERRIDE);
+        if let Some(result) = results.get_mut(described.resource_name.as_str()) {
+            *result = parse_settings(&described);
+        }
+    }
+    results
+}
+
+fn values_only(all: DescribedSettings) -> SettingsByName {
     all.into_iter().map(|(name, settings)| (name, settings.map(|settings| settings.values))).collect_map()
 }
 

@@ -44,7 +44,7 @@ pub(crate) use hidden::Hidden;
 pub use hidden::PROBE_NAME;
 pub use metadata::{SourceLeader, SourceMetadata, SourcePartition, SourceTopic};
 pub use offsets::OffsetSpec;
-pub(crate) use standby::PointResponse;
+pub(crate) use standby::{GroupNotes, PointResponse};
 pub use subscriptions::Subscription;
 
 /// The error of a partition, topic or group that a response omits, or gives an impossible value.

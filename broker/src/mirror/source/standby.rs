@@ -1,6 +1,6 @@
 //! The requests that only a Quire source serves. Any other source fails them with `UnsupportedVersion`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use prost::Message;
 use quire_engine::mirror::reconcile::{ReportedCopy, TopicReport};
@@ -14,7 +14,7 @@ use quire_protocol::rpc::catalog::{
 use quire_protocol::sync::lock;
 use quire_protocol::{CollectBTree, ErrorCode, Timestamp, TopicId};
 
-use super::{ResponseError, Source, SourceError};
+use super::{Connection, ResponseError, Source, SourceError};
 
 /// A source's response with a restore point.
 pub(crate) struct PointResponse {
@@ -25,6 +25,22 @@ pub(crate) struct PointResponse {
     pub(crate) has_hidden_groups: Option<bool>,
     /// The point's encoded size.
     pub(crate) bytes: usize,
+}
+
+/// The facts about a group's settings that Kafka's protocol does not describe. Both are empty if the source does not say.
+#[derive(Default)]
+pub(crate) struct GroupNotes {
+    /// The user who has the group's records copied into dead letters.
+    pub(crate) copy_user: String,
+    /// The settings that the group got when it was created, and that no user has changed since.
+    pub(crate) automatic: BTreeSet<String>,
+}
+
+impl Connection {
+    /// Whether the broker is Quire's.
+    pub(crate) fn is_quire(&self) -> bool {
+        self.client.version::<StandbyMessage>().is_ok()
+    }
 }
 
 impl Source {
@@ -89,11 +105,15 @@ impl Source {
         Ok(self.ask(Body::Promotions(encode_ids(topics))).await?.promotions)
     }
 
-    /// Returns the user who has a group's records copied into dead letters; empty if the source does not say.
-    pub(crate) async fn copy_user(&self, group: &str) -> Result<String, SourceError> {
+    pub(crate) async fn group_notes(&self, group: &str) -> Result<GroupNotes, SourceError> {
         match self.ask(Body::CopyUser(group.to_owned())).await {
-            Err(error) if error.code() == Some(ResponseError::UnsupportedVersion) => Ok(String::new()),
-            result => result.map(|response| printable(&response.copy_user)),
+            Err(error) if error.code() == Some(ResponseError::UnsupportedVersion) => {
+                Ok(GroupNotes::default())
+            }
+            result => result.map(|response| GroupNotes {
+                copy_user: printable(&response.copy_user),
+                automatic: response.automatic_settings.into_iter().collect_set(),
+            }),
         }
     }
 

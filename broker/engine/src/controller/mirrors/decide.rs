@@ -37,8 +37,8 @@ pub(in crate::controller) fn decide(
         }
         MirrorRequest::FollowUndeletion(id) => selection::undelete(image, now, random, id),
         MirrorRequest::NoteCopies(note) => copied_topics::note(image, note),
-        MirrorRequest::CopyGroupSettings { group, settings, principal } => {
-            group_configs::copy(image, group, settings, principal)
+        MirrorRequest::CopyGroupSettings { group, settings, principal, automatic } => {
+            group_configs::copy(image, group, settings, principal, &automatic)
         }
         MirrorRequest::FollowSettings { id, settings, inherited } => {
             let (topic, mirror) = find_mirror(image, id)?;

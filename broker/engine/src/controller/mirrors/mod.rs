@@ -116,6 +116,8 @@ pub enum MirrorRequest {
         settings: BTreeMap<String, String>,
         /// The source's user that has its records copied into dead letters, or empty.
         principal: String,
+        /// The settings that the group got at its creation at the source, and that no user has changed there.
+        automatic: BTreeSet<String>,
     },
 }
 

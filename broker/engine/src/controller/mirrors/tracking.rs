@@ -6,6 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use quire_protocol::CollectBTree;
+use quire_protocol::dead_letter::ORIGINS_SETTING;
+use quire_protocol::topic_config::values::items;
 use quire_protocol::topic_config::{KEY_INDEX, find_noted};
 
 use super::StartMirror;
@@ -63,9 +66,14 @@ pub(super) fn follow(
         // The mirror may have removed records that the source now keeps. Its leaders see the stored policy, and halt.
         changed.remove(CLEANUP_POLICY);
     }
+    // The leaders add origins before they copy letters, so these settings may lack an origin whose letters are here already.
+    if let Some(origins) = changed.get_mut(ORIGINS_SETTING) {
+        *origins = Vec::from_iter(items(origins).chain(topic.letter_origins()).collect_set()).join(",");
+    }
     // A noted setting is copied only while it differs from its default.
-    let reset =
-        stored.settings.keys().filter(|name| !settings.contains_key(*name) && find_noted(name).is_some());
+    let is_reset =
+        |name: &str| !settings.contains_key(name) && find_noted(name).is_some() && name != ORIGINS_SETTING;
+    let reset = stored.settings.keys().filter(|name| is_reset(name));
     let mut builder = SettingsBuilder::of(topic);
     builder.unset(image, topic, &Vec::from_iter(reset.cloned()))?;
     builder.set(changed.clone())?;

@@ -40,8 +40,9 @@ impl MirrorRequest {
             }
             MirrorRequest::FollowUndeletion(id) => SentBody::FollowUndeletion(id.0.to_vec()),
             MirrorRequest::NoteCopies(note) => SentBody::NoteCopies(note.into_stored()),
-            MirrorRequest::CopyGroupSettings { group, settings, principal } => {
-                SentBody::CopyGroupSettings(sent::CopyGroupSettings { group, settings, principal })
+            MirrorRequest::CopyGroupSettings { group, settings, principal, automatic } => {
+                let automatic = automatic.into_iter().collect();
+                SentBody::CopyGroupSettings(sent::CopyGroupSettings { group, settings, principal, automatic })
             }
             MirrorRequest::StorePoints(points) => {
                 let topics = points.iter().map(|(id, point)| sent::TopicPoint {
@@ -95,8 +96,14 @@ impl MirrorRequest {
             },
             SentBody::FollowUndeletion(id) => MirrorRequest::FollowUndeletion(decode_topic_id(&id)?),
             SentBody::NoteCopies(note) => MirrorRequest::NoteCopies(CopyNote::from_stored(note)?),
-            SentBody::CopyGroupSettings(sent::CopyGroupSettings { group, settings, principal }) => {
-                MirrorRequest::CopyGroupSettings { group, settings, principal }
+            SentBody::CopyGroupSettings(sent::CopyGroupSettings {
+                group,
+                settings,
+                principal,
+                automatic,
+            }) => {
+                let automatic = automatic.into_iter().collect_set();
+                MirrorRequest::CopyGroupSettings { group, settings, principal, automatic }
             }
             SentBody::StorePoints(it) => {
                 let points = it.topics.into_iter().map(|it| {

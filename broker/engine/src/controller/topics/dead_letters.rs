@@ -34,7 +34,6 @@ pub(in crate::controller) fn prepare(
     let origins = Vec::from_iter(inherited.chain([origin]).collect_set()).join(",");
     let mut config = [(ORIGINS_SETTING.to_owned(), origins)].into_iter().collect_map();
 
-    let mut records = raise_level(image, Feature::DeadLetterOrigins.level())?;
     if let Some(topic) = existing {
         // A user has made the topic in advance. Its letters expire only by a retention that the user has chosen.
         if topic.letter_origins().next().is_none() {
@@ -44,8 +43,7 @@ pub(in crate::controller) fn prepare(
         let mut settings = SettingsBuilder::of(topic);
         settings.set(config)?;
         let (config, notes) = settings.finish()?;
-        records.extend(super::change_settings(image, topic, config, notes)?);
-        return Ok(records);
+        return super::change_settings(image, topic, config, notes);
     }
 
     let bytes_max = limits::BATCH_BYTES_MAX.to_string();
@@ -67,8 +65,15 @@ pub(in crate::controller) fn prepare(
         is_automatic: true,
         ..CreateTopic::default()
     };
-    records.extend(super::create(image, now, random, topic, None)?.1);
-    Ok(records)
+    Ok(super::create(image, now, random, topic, None)?.1)
+}
+
+/// Raises the level for settings with origins, because an older broker would not enforce them.
+pub(super) fn raise_level_for(image: &Image, notes: &ConfigNotes) -> Result<Vec<Record>> {
+    match notes.inert.get(ORIGINS_SETTING).is_some_and(|origins| !origins.is_empty()) {
+        true => raise_level(image, Feature::DeadLetterOrigins.level()),
+        false => Ok(Vec::new()),
+    }
 }
 
 /// Refuses settings that drop an origin, because the topic may still have that origin's records.

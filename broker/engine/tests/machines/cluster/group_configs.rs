@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use quire_engine::controller::mirrors::MirrorRequest;
 use quire_engine::controller::{ChangeGroupConfig, Level};
 use quire_engine::group_config::keys::{self, KEYS};
 use quire_engine::group_config::{GroupConfig, MemberTiming, OffsetReset, Overrides, ShareConfig};
@@ -206,6 +207,50 @@ fn automatic_changes_leave_the_settings_that_users_have_made() {
     let expected =
         ShareConfig { delivery_limit: 3, offset_reset: OffsetReset::Earliest, ..ShareConfig::default() };
     assert_eq!(cluster.image().group_config("g").share, expected);
+}
+
+#[test]
+fn a_standby_guards_the_letters_of_a_group_whose_source_would() {
+    let copy = |automatic: &[&str]| {
+        let settings = [(keys::DEAD_LETTER_TOPIC, "dlq.g"), (keys::COPY_RECORD, "true")];
+        let request = Request::Mirror(MirrorRequest::CopyGroupSettings {
+            group: "g".into(),
+            settings: settings.map(|(name, value)| (name.to_owned(), value.to_owned())).into(),
+            principal: String::new(),
+            automatic: automatic.iter().map(ToString::to_string).collect(),
+        });
+        Request::decode(&request.encode()).expect("a request")
+    };
+    let mut cluster = Cluster::with_three_brokers("2").0;
+    cluster.request(Request::CreateTopic(CreateTopic {
+        name: "dlq.g".into(),
+        partitions: 1,
+        ..CreateTopic::default()
+    }));
+
+    // A user of the source chooses the same values, and with them the readers.
+    for (automatic, is_guarded) in [(&[keys::DEAD_LETTER_TOPIC, keys::COPY_RECORD][..], true), (&[], false)] {
+        cluster.request(copy(automatic));
+        assert_eq!(cluster.image().has_guarded_letters("g"), is_guarded);
+        assert!(cluster.image().has_only_copied_settings("g"));
+    }
+}
+
+#[test]
+fn origins_raise_the_level_whoever_writes_them() {
+    let origins = || [("dead.letter.origins".to_owned(), "a".to_owned())].into();
+    let topic = CreateTopic { name: "dlq.g".into(), partitions: 1, ..CreateTopic::default() };
+    let alter = AlterTopic { name: "dlq.g".into(), set_config: origins(), ..AlterTopic::default() };
+    for requests in [
+        vec![Request::CreateTopic(CreateTopic { config: origins(), ..topic.clone() })],
+        vec![Request::CreateTopic(topic), Request::AlterTopic(alter)],
+    ] {
+        let mut cluster = Cluster::with_three_brokers("2").0;
+        for request in requests {
+            cluster.request(request);
+        }
+        assert_eq!(cluster.image().level(), Level(7));
+    }
 }
 
 #[test]

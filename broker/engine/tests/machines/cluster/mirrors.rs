@@ -392,3 +392,18 @@ fn the_sources_defaults_are_inherited_values_of_the_mirror() {
     assert_eq!(own(&cluster), [true, false], "only the values' sources have changed");
     assert_eq!(cluster.mirrored().overrides["retention.ms"], "-1");
 }
+
+#[test]
+fn outdated_settings_of_the_source_remove_no_origin_of_dead_letters() {
+    let mut cluster = Cluster::with_brokers(1, 1);
+    cluster.forward(&start(|it| it.topic.config = settings("dead.letter.origins=a")));
+    cluster.set_topic_config("dead.letter.origins", "a,b,c");
+
+    let id = cluster.mirrored().id;
+    for outdated in ["dead.letter.origins=a,b", ""] {
+        let follow =
+            MirrorRequest::FollowSettings { id, settings: settings(outdated), inherited: BTreeSet::new() };
+        assert!(cluster.forward(&Request::Mirror(follow)));
+        assert_eq!(Vec::from_iter(cluster.mirrored().letter_origins()), ["a", "b", "c"]);
+    }
+}
