@@ -46,6 +46,18 @@ impl HostedCoordinator for GroupMachine {
         request.timeout()
     }
 
+    fn is_read(request: &Request) -> bool {
+        matches!(
+            request,
+            Request::Describe { .. }
+                | Request::List
+                | Request::FetchOffsets(_)
+                | Request::FetchStableOffsets(_)
+                | Request::CheckMember { .. }
+                | Request::Share(ShareRequest::Offsets { .. } | ShareRequest::Check { .. })
+        )
+    }
+
     /// Joins and syncs take no slot: they are parked outside the queue, and the group quota limits them.
     fn queue_slots(request: &Request) -> Option<usize> {
         match request {

@@ -57,6 +57,9 @@ pub(crate) trait HostedCoordinator:
     /// Returns how long to wait for the response.
     fn timeout(request: &Self::Request) -> Duration;
 
+    /// Whether a request changes nothing, so that its timeout leaves no doubt about the state.
+    fn is_read(request: &Self::Request) -> bool;
+
     /// Returns how many of its user's queue slots a request holds until its response.
     fn queue_slots(request: &Self::Request) -> Option<usize>;
 

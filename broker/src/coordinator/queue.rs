@@ -57,6 +57,7 @@ impl<M: HostedCoordinator> Queue<M> {
         };
         let (sender, response) = oneshot::channel();
         let time_max = M::timeout(&request);
+        let timed_out = if M::is_read(&request) { Rejection::Unconfirmed } else { Rejection::Unknown };
         let responder = Responder { sender, _slots: slots };
         self.messages.try_send(Message::Request { request, responder }).map_err(|refused| match refused {
             TrySendError::Full(_) => Rejection::Busy,
@@ -67,7 +68,7 @@ impl<M: HostedCoordinator> Queue<M> {
             Ok(Ok(responder)) => responder,
             // The runner has stopped: the replica was removed, or the broker is shutting down.
             Ok(Err(_)) => Err(Rejection::NotCoordinator.into()),
-            Err(_) => Err(Rejection::Unknown.into()),
+            Err(_) => Err(timed_out.into()),
         }
     }
 }
@@ -80,6 +81,14 @@ mod tests {
     use quire_engine::group::{CoordinatorError, Request};
 
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_change_has_an_unknown_outcome() {
+        let (queue, _receiver) = Queue::<GroupMachine>::new();
+        assert_eq!(queue.send("a", Request::List).await, Err(CoordinatorError::Unconfirmed));
+        let delete = Request::DeleteGroup { group: "g".into() };
+        assert_eq!(queue.send("a", delete).await, Err(CoordinatorError::Unknown));
+    }
 
     #[tokio::test(start_paused = true)]
     async fn one_user_cannot_fill_the_queue_and_joins_take_no_slot() {

@@ -223,6 +223,10 @@ impl HostedCoordinator for TransactionMachine {
         limits::GROUP_RESPONSE_TIME_MAX
     }
 
+    fn is_read(request: &Request) -> bool {
+        matches!(request, Request::Describe { .. } | Request::List(_))
+    }
+
     /// Results of markers and releases take no slot, because the requests that hold the slots wait for them.
     fn queue_slots(request: &Request) -> Option<usize> {
         (!matches!(request, Request::MarkerResult { .. } | Request::ReleaseCommits(_))).then_some(1)

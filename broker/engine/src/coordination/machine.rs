@@ -97,6 +97,8 @@ pub enum Rejection {
     },
     /// The request's records may or may not be committed.
     Unknown,
+    /// A request that changes nothing has timed out, because the broker could not confirm that it still leads.
+    Unconfirmed,
 }
 
 /// A record as it is stored: its key, and its value unless it is a tombstone.

@@ -26,7 +26,7 @@ pub enum CoordinatorError {
     #[error("too many requests wait for the log of the group's coordinator")]
     Busy,
     /// The partition of the internal topic rejects appends.
-    #[error("the group's log accepts no records at the moment ({code}); nothing was changed")]
+    #[error("the group's coordinator refuses requests while its log accepts no records ({code})")]
     NotAppended {
         /// The partition's error.
         code: ErrorCode,
@@ -34,6 +34,11 @@ pub enum CoordinatorError {
     /// The change may or may not be committed.
     #[error("it is not known whether the change was made")]
     Unknown,
+    /// A read has timed out.
+    #[error(
+        "the group cannot be read at the moment: its coordinator does not reach the other replicas of its log"
+    )]
+    Unconfirmed,
     /// The log cannot be read.
     #[error("the group's log cannot be read: {0}")]
     Unreadable(#[from] DecodeError),
@@ -229,6 +234,7 @@ impl CoordinatorError {
             CoordinatorError::Loading | CoordinatorError::Busy => ErrorCode::CoordinatorLoading,
             CoordinatorError::NotAppended { code } => *code,
             CoordinatorError::Unknown => ErrorCode::TimedOut,
+            CoordinatorError::Unconfirmed => ErrorCode::Unavailable,
             CoordinatorError::Unreadable(_) => ErrorCode::CorruptLog,
             CoordinatorError::UnknownGroup { .. } => ErrorCode::UnknownGroup,
             CoordinatorError::UnknownMember { .. } => ErrorCode::UnknownMember,
@@ -275,6 +281,7 @@ impl From<Rejection> for CoordinatorError {
             Rejection::Busy => CoordinatorError::Busy,
             Rejection::NotAppended { code } => CoordinatorError::NotAppended { code },
             Rejection::Unknown => CoordinatorError::Unknown,
+            Rejection::Unconfirmed => CoordinatorError::Unconfirmed,
         }
     }
 }

@@ -77,6 +77,7 @@ impl TransactionError {
             TransactionError::Rejected(Rejection::Loading | Rejection::Busy) => ErrorCode::CoordinatorLoading,
             TransactionError::Rejected(Rejection::NotAppended { code }) => *code,
             TransactionError::Rejected(Rejection::Unknown) => ErrorCode::TimedOut,
+            TransactionError::Rejected(Rejection::Unconfirmed) => ErrorCode::Unavailable,
             TransactionError::Unreadable(_) => ErrorCode::CorruptLog,
             TransactionError::TooManyParticipants | TransactionError::Full => ErrorCode::LimitExceeded,
             _ => self.kind().map_or(ErrorCode::InvalidRequest, TransactionErrorKind::code),
@@ -99,5 +100,8 @@ fn describe_rejection(rejection: Rejection) -> &'static str {
             "the log of the transaction coordinator accepts no records at the moment"
         }
         Rejection::Unknown => "it is not known whether the request took effect; repeat it",
+        Rejection::Unconfirmed => {
+            "transactions cannot be read at the moment: their coordinator does not reach the other replicas of its log"
+        }
     }
 }

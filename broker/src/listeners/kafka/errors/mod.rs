@@ -268,7 +268,9 @@ pub(super) fn group_error_code(rejection: &CoordinatorError) -> i16 {
             UNKNOWN_SERVER_ERROR
         }
         CoordinatorError::NotAppended { code } => retriable_code(*code, RequestKind::Group),
-        CoordinatorError::Unknown | CoordinatorError::Unreadable(_) => COORDINATOR_NOT_AVAILABLE,
+        CoordinatorError::Unknown | CoordinatorError::Unconfirmed | CoordinatorError::Unreadable(_) => {
+            COORDINATOR_NOT_AVAILABLE
+        }
         CoordinatorError::NotSubscribed { .. } => UNKNOWN_TOPIC_OR_PARTITION,
         CoordinatorError::UnknownGroup { .. }
         | CoordinatorError::WrongType { .. }
