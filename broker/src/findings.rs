@@ -12,7 +12,7 @@ use quire_base::RESOLVED_TARGET;
 use quire_engine::controller::image::events::{self, Event};
 use quire_protocol::advice::Sentence;
 use quire_protocol::sync::lock;
-use quire_protocol::{BrokerId, command};
+use quire_protocol::{BrokerId, PartitionIndex, command, is_internal_topic};
 use tokio::sync::watch;
 
 use crate::health_checks::{Check, Severity};
@@ -101,6 +101,23 @@ impl Finding {
         assert_eq!(check.severity(), Severity::Event, "{check:?} is a condition");
         Event { check: check.name().to_owned(), broker, summary, detail: detail.into(), ..Event::default() }
     }
+}
+
+/// Starts the end of an event's detail that names partitions. Only readers who may describe all topics get that end.
+pub(crate) const PARTITION_LIST_START: &str = "; the partitions are: ";
+const NAMES_MAX: usize = 5;
+
+/// Joins the first names, and counts the others.
+pub(crate) fn list_first(names: &[String]) -> String {
+    let (named, others) = names.split_at(names.len().min(NAMES_MAX));
+    let more = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
+    named.join(", ") + &more
+}
+
+/// Names partitions, those of users' topics first.
+pub(crate) fn list_partitions(mut partitions: Vec<(&str, PartitionIndex)>) -> String {
+    partitions.sort_by_key(|(topic, index)| (is_internal_topic(topic), *topic, *index));
+    list_first(&Vec::from_iter(partitions.iter().map(|(topic, index)| format!("{topic}-{index}"))))
 }
 
 /// Returns an event's stored detail with its commands, which follow from its check.

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use quire_engine::controller::image::events::Event;
 use quire_engine::controller::{Image, Request};
-use quire_protocol::{command, is_internal_topic, sentence};
+use quire_protocol::{BrokerId, command, is_internal_topic, sentence};
 use quire_shard::error::Result;
 
 use super::access::{self, Operation, Resource};
@@ -12,11 +12,10 @@ use super::audit;
 use super::caller::Caller;
 use super::context::Context;
 use super::share::unchecked_copies;
-use crate::findings::Finding;
+use crate::findings::{Finding, PARTITION_LIST_START, list_first, list_partitions};
 use crate::health_checks::Check;
 use crate::transactions::hanging;
 
-const NAMED_TOPICS_MAX: usize = 5;
 const REPLICAS_ADVISED: usize = 3;
 
 /// Returns the conditions. Their texts name only the topics, and the groups in them, that are `visible`.
@@ -27,7 +26,7 @@ pub(crate) fn conditions(
 ) -> Vec<Finding> {
     let mut findings = context.cluster.findings.all();
     for finding in findings.iter_mut().filter(|finding| finding.check.names_partitions()) {
-        if image.topics().any(|topic| !is_internal_topic(&topic.name) && !is_visible(&topic.name, None)) {
+        if has_hidden_topics(image, &is_visible) {
             finding.summary = format!("broker {} reports {}", context.cluster.broker, finding.check.name());
             finding.detail = "an administrator's status names the partitions".into();
         }
@@ -58,6 +57,16 @@ pub(crate) fn events(
             event.summary = "a group may have skipped records".to_owned();
             event.detail = "an administrator's status names the group and the topic".to_owned();
         }
+        if let Some(start) = event.detail.find(PARTITION_LIST_START)
+            && has_hidden_topics(image, &is_visible)
+        {
+            event.detail.truncate(start);
+        }
+        if event.check == Check::UncleanElection.name()
+            && let Some(named) = name_unclean_partitions(image, event.broker, |topic| is_visible(topic, None))
+        {
+            event.detail += &format!("; its partitions that have had an unclean election: {named}");
+        }
     }
     events
 }
@@ -69,6 +78,26 @@ pub(crate) async fn dismiss(caller: &Caller, numbers: BTreeSet<u64>) -> Result<(
     Ok(())
 }
 
+/// The stored event names no partition, because each reader of the status may describe other topics.
+fn name_unclean_partitions(
+    image: &Image,
+    broker: BrokerId,
+    is_visible: impl Fn(&str) -> bool,
+) -> Option<String> {
+    let mut elected = Vec::new();
+    for topic in image.topics() {
+        let own = topic.partitions.iter().filter(|partition| partition.replicas.contains(&broker));
+        let unclean = own.filter(|partition| partition.unclean_epoch.is_some());
+        elected.extend(unclean.map(|partition| (&*topic.name, partition.index)));
+    }
+    elected.retain(|(topic, _)| is_visible(topic));
+    (!elected.is_empty()).then(|| list_partitions(elected))
+}
+
+fn has_hidden_topics(image: &Image, is_visible: impl Fn(&str, Option<&str>) -> bool) -> bool {
+    image.topics().any(|topic| !is_internal_topic(&topic.name) && !is_visible(&topic.name, None))
+}
+
 /// Finds the topics that keep their one replica when brokers join.
 fn find_single_replicas(image: &Image, is_visible: impl Fn(&str) -> bool) -> Option<Finding> {
     let replicas = image.remaining_brokers().min(REPLICAS_ADVISED);
@@ -78,13 +107,11 @@ fn find_single_replicas(image: &Image, is_visible: impl Fn(&str) -> bool) -> Opt
     let single = image.topics().filter(|topic| {
         topic.replicas == 1 && topic.pending_replicas().is_none() && !is_internal_topic(&topic.name)
     });
-    let names = Vec::from_iter(single.map(|topic| &*topic.name).filter(|name| is_visible(name)));
+    let names = Vec::from_iter(single.map(|topic| topic.name.to_string()).filter(|name| is_visible(name)));
     let first = names.first()?;
 
-    let (named, others) = names.split_at(names.len().min(NAMED_TOPICS_MAX));
-    let more = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
     Some(Finding {
-        summary: format!("topics have only one replica: {}{more}", named.join(", ")),
+        summary: format!("topics have only one replica: {}", list_first(&names)),
         detail: sentence!(
             "their partitions are offline while one broker is down, and are lost with its disk; to add replicas: {}",
             command!("topic alter {} --replicas {}", first, replicas)

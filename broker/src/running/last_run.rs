@@ -8,13 +8,13 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use quire_engine::controller::Image;
+use quire_engine::controller::{Feature, Image};
 use quire_host::metadata_log::Metadata;
 use quire_protocol::{BrokerId, TRANSACTIONS_TOPIC};
 use quire_storage::disk::{Disk, OpenMode};
 
 use crate::cluster::ClusterView;
-use crate::findings::Finding;
+use crate::findings::{Finding, PARTITION_LIST_START, list_partitions};
 use crate::health_checks::Check;
 use crate::process;
 
@@ -94,10 +94,15 @@ impl RunMark {
 
 /// `None` if the broker catches up with other leaders in all its partitions.
 fn describe(image: &Image, broker: BrokerId) -> Option<Finding> {
-    let partitions = image.replicated_topics().flat_map(|topic| &topic.partitions);
-    let count = partitions
-        .filter(|partition| partition.leader == Some(broker) || partition.replicas == [broker])
-        .count();
+    let mut affected = Vec::new();
+    for topic in image.replicated_topics() {
+        let led = topic
+            .partitions
+            .iter()
+            .filter(|partition| partition.leader == Some(broker) || partition.replicas == [broker]);
+        affected.extend(led.map(|partition| (&*topic.name, partition.index)));
+    }
+    let count = affected.len();
     if count == 0 {
         return None;
     }
@@ -111,6 +116,9 @@ fn describe(image: &Image, broker: BrokerId) -> Option<Finding> {
     }
     if image.archive().is_some() {
         detail += "; if this is a snapshot of a cluster that still exists, stop it and remove its [archive] section";
+    }
+    if image.supports(Feature::EventPartitions) {
+        detail += &format!("{PARTITION_LIST_START}{}", list_partitions(affected));
     }
     Some(Finding {
         summary: format!("broker {broker} has started after a power loss or from a copy"),

@@ -96,6 +96,9 @@ fn lose_two_and_damage_one(three: &mut ThreeBrokers, options: &[&str]) -> u32 {
 }
 
 fn check_repaired(three: &ThreeBrokers) {
+    block_until("the event names the partition", || {
+        three.home.stdout_unchecked(&["cluster", "status"]).contains("have had an unclean election: orders-0")
+    });
     three.dismiss_event("unclean-election");
     three.home.stdout_unchecked(&["produce", "orders", "sixth"]);
     assert_eq!(consume_values(&three.home, "5"), format!("{INTACT_VALUES}5 sixth\n"));

@@ -20,6 +20,8 @@ pub struct Level(pub u32);
 pub enum Feature {
     /// Dead-letter topics that list their origins. Older brokers would show the letters to users who may not read an origin.
     DeadLetterOrigins,
+    /// Events that name partitions. An older controller would show the names to users who may not describe the topics.
+    EventPartitions,
 }
 
 impl Level {
@@ -39,7 +41,7 @@ impl Feature {
     /// Returns the lowest level that has this feature.
     pub fn level(self) -> Level {
         match self {
-            Feature::DeadLetterOrigins => Level(7),
+            Feature::DeadLetterOrigins | Feature::EventPartitions => Level(7),
         }
     }
 }
