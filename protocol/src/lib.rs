@@ -12,6 +12,7 @@ pub mod acl;
 pub mod advice;
 pub mod archive;
 pub mod archive_job;
+pub mod audit_actions;
 pub mod backoff;
 pub mod batch;
 pub mod condition;

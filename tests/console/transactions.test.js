@@ -76,4 +76,16 @@ test("transactions and the audit log", async (t) => {
     assert.match(await cluster.shell(await admin.locator(".command code").innerText()), /^.*\n.*topic.create.*\n.*transaction.abort.*\n$/);
     await inspect(admin, "audit");
   });
+
+  await t.test("the search ignores pasted spaces, and refuses an unknown action", async () => {
+    await admin.goto("/audit?user=admin+&resource=+pay&action=topic.create%09&from=+");
+    await admin.getByText("1 record, newest first.").waitFor();
+    assert.equal((await cluster.json("audit", "--user", "admin ", "--resource", " pay", "--action", "topic.create ")).length, 1);
+
+    assert.equal((await admin.goto("/audit?action=topic.delte"))?.status(), 400);
+    await admin.getByText('did you mean "topic.delete"?').waitFor();
+    assert.doesNotMatch(await admin.locator("main").innerText(), /complete/);
+    await inspect(admin, "audit-unknown-action");
+    await assert.rejects(cluster.quire("audit", "--action", "removal"), /"removal" is not an action/);
+  });
 });

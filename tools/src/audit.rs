@@ -48,6 +48,7 @@ pub struct AuditArgs {
 /// If no broker has ever audited, or the user may not read the log.
 pub async fn run(choice: &ClusterChoice, args: &AuditArgs) -> Result<Exit, Failure> {
     position::reject_reversed(args.filter.from, args.filter.until)?;
+    args.filter.check_actions()?;
     connect::with_client(choice, async |client| print_records(client, args).await).await
 }
 

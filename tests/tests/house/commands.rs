@@ -252,6 +252,18 @@ fn unknown_commands_and_flags_are_noticed() {
     assert_eq!(first_unknown_word(&root, "topic list --partitions 3"), Some("--partitions"));
 }
 
+/// The search of the audit log refuses an action that is not in this list.
+#[test]
+fn the_list_of_audited_actions_has_those_of_the_manual() {
+    let page = read("docs/audit.md");
+    let rows = page.lines().skip_while(|line| !line.starts_with("| `login`"));
+    let cells = rows.take_while(|line| line.starts_with("| `")).filter_map(|row| row.split('|').nth(1));
+    let mut missing = Vec::from_iter(cells.flat_map(code_spans));
+    assert!(!missing.is_empty(), "the manual has a table of actions");
+    missing.retain(|action| !quire_protocol::audit_actions::all().any(|known| known == *action));
+    assert!(missing.is_empty(), "add these to protocol/src/audit_actions.rs: {missing:?}");
+}
+
 /// A test of the broker compares config/quire.toml with the code.
 #[test]
 fn the_manual_names_only_broker_options_that_exist() {

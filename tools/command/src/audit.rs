@@ -2,7 +2,8 @@
 
 use clap::Args;
 use quire_client::Position;
-use quire_protocol::{AUDIT_TOPIC, Offset, Timestamp};
+use quire_protocol::nearest::nearest;
+use quire_protocol::{AUDIT_TOPIC, CollectBTree, Offset, Timestamp, audit_actions};
 use serde_json::{Map, Value};
 
 use crate::failure::Failure;
@@ -40,6 +41,29 @@ pub struct AuditFilter {
 pub struct AuditRecord(Map<String, Value>);
 
 impl AuditFilter {
+    /// Rejects an action that no record can have, because an empty result would suggest that the action never happened.
+    ///
+    /// # Errors
+    /// If an action is unknown.
+    pub fn check_actions(&self) -> Result<(), Failure> {
+        let actions = audit_actions::all().collect_set();
+        let families = actions.iter().filter_map(|action| action.split('.').next()).collect_set();
+        let known = || families.iter().copied().chain(actions.iter().map(String::as_str));
+        let mut wanted = self.action.iter().map(|action| action.trim());
+        let Some(unknown) = wanted.find(|wanted| !known().any(|action| action == *wanted)) else {
+            return Ok(());
+        };
+
+        let failure = Failure::usage(format!("{unknown:?} is not an action of the audit log"));
+        Err(match nearest(unknown, known()) {
+            Some(near) => failure.hint(format!("did you mean {near:?}?")),
+            None => failure.hint(format!(
+                "write a whole action, such as topic.delete, or its first word: {}",
+                Vec::from_iter(families.iter().copied()).join(", ")
+            )),
+        })
+    }
+
     /// Returns the position before which all matching records lie.
     pub fn end(&self) -> Position {
         match self.until.map(|until| until.0) {
@@ -53,27 +77,33 @@ impl AuditFilter {
     pub fn matches(&self, record: &AuditRecord) -> bool {
         let (time, action) = (record.time("time"), record.text("action").unwrap_or_default());
         let is_action = |wanted: &String| {
-            action.strip_prefix(wanted.as_str()).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
+            action.strip_prefix(wanted.trim()).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
         };
-        let is_among = |field: &str, wanted: &[String]| {
-            wanted.is_empty() || wanted.iter().any(|it| record.text(field) == Some(it))
+        let is_resource = |wanted: &str| {
+            record.text("resource") == Some(wanted)
+                || record.other_names().any(|name| name == wanted)
+                || record.changes_permission_on(wanted)
         };
         // Kafka writes a principal as `User:alice`.
-        let is_user = |wanted: &String| {
-            let names = [Some(wanted.as_str()), wanted.strip_prefix("User:")];
+        let is_user = |wanted: &str| {
+            let names = [Some(wanted), wanted.strip_prefix("User:")];
             record.text("principal").is_some_and(|principal| names.contains(&Some(principal)))
         };
         // A record that counts repeated events covers the time from `since` to `time`.
         let first = record.time("since").or(time);
         !matches!(self.from.0, Position::Timestamp(from) if time < Some(from))
             && !matches!(self.until, Some(PositionArg(Position::Timestamp(until))) if first >= Some(until))
-            && (self.user.is_empty() || self.user.iter().any(is_user))
+            && (self.user.is_empty() || spellings(&self.user).any(is_user))
             && (self.action.is_empty() || self.action.iter().any(is_action))
-            && (is_among("resource", &self.resource)
-                || record.other_names().any(|name| self.resource.iter().any(|it| it == name))
-                || self.resource.iter().any(|name| record.changes_permission_on(name)))
-            && is_among("result", &self.result)
+            && (self.resource.is_empty() || spellings(&self.resource).any(is_resource))
+            && (self.result.is_empty()
+                || self.result.iter().any(|result| record.text("result") == Some(result)))
     }
+}
+
+/// Returns each name as it is and trimmed. A pasted name often ends with a space, but a group's name may really have one.
+fn spellings(names: &[String]) -> impl Iterator<Item = &str> {
+    names.iter().flat_map(|name| [name.as_str(), name.trim()])
 }
 
 impl AuditRecord {

@@ -58,7 +58,12 @@ pub fn routes() -> Routes {
     Routes::new().route(PATH, get(page))
 }
 
-async fn page(State(context): State<Arc<Context>>, Params(query): Params<Query>) -> (StatusCode, Page) {
+async fn page(State(context): State<Arc<Context>>, Params(mut query): Params<Query>) -> (StatusCode, Page) {
+    // A field with only white space looks empty.
+    for field in [&mut query.user, &mut query.action, &mut query.resource, &mut query.from, &mut query.until]
+    {
+        field.take_if(|text| text.trim().is_empty());
+    }
     let (status, content) = match render(&context, &query).await {
         Ok(content) => (StatusCode::OK, content),
         Err(failure) if failure == missing_log_failure() => (StatusCode::OK, render_disabled()),
@@ -106,11 +111,14 @@ impl Query {
             return Err(Failure::usage(format!("\"{result}\" is not a result"))
                 .hint(format!("use one of: {}", RESULTS.join(", "))));
         }
-        let actions = self.action.iter().flat_map(|actions| actions.split([',', ' ']));
+        let actions =
+            self.action.iter().flat_map(|actions| actions.split(|c: char| c == ',' || c.is_whitespace()));
         let action = actions.filter(|action| !action.is_empty()).map(str::to_owned).collect();
         let [user, resource, result] =
             [&self.user, &self.resource, &self.result].map(|it| Vec::from_iter(it.clone()));
-        Ok(AuditFilter { from, until, user, action, resource, result })
+        let filter = AuditFilter { from, until, user, action, resource, result };
+        filter.check_actions()?;
+        Ok(filter)
     }
 }
 
