@@ -5,7 +5,7 @@ import { createServer, request } from "node:http";
 import { test } from "node:test";
 import { connect } from "node:tls";
 
-import { Cluster, HOSTILE, confirm, get, inspect, open, plain, shownCommand } from "./harness.js";
+import { Cluster, HOSTILE, confirm, get, inspect, open, plain, shownCommand, signIn } from "./harness.js";
 
 /** @typedef {import("playwright-core").Page} Page */
 
@@ -168,4 +168,19 @@ test("a team shares one console", { timeout: 120_000 }, async (t) => {
     assert.equal(plain(page.url()), `${link}topics/salaries`);
     assert.deepEqual(await Promise.all(ended), [401, 401, 401]);
   });
+});
+
+test("people sign in while the console's own broker is down", { timeout: 120_000 }, async (t) => {
+  const cluster = await Cluster.start(t, "--brokers", "3");
+  await cluster.shell("cat >password; quire user create ada --password-file password --out ada.toml", PASSWORD);
+  const { link } = await cluster.console("--login", "--broker", cluster.dev.brokers[0].address);
+  await (await startSession(link, "ada")).get("/topics");
+
+  const admin = await signIn(t, cluster.dev.console);
+  await admin.goto("/cluster");
+  await admin.getByRole("button", { name: "Stop", exact: true }).first().click();
+  await confirm(admin);
+  const page = await open(t, link);
+  assert.equal(await submit(page, "ada", "wrong"), 401);
+  assert.equal(await submit(page, "ada"), 303);
 });

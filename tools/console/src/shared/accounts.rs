@@ -15,6 +15,7 @@ use tokio::sync::{Semaphore, watch};
 use tokio::time::{sleep, timeout};
 
 use super::attempts::{Attempts, Source};
+use super::known_brokers::KnownBrokers;
 use super::sessions::{SessionTimes, Sessions};
 use super::{LoadProfile, log};
 use crate::context::{Context, SignIn};
@@ -35,6 +36,7 @@ pub struct Accounts {
     sign_ins: Semaphore,
     attempts: Mutex<Attempts>,
     open: Mutex<Vec<Account>>,
+    known_brokers: Arc<KnownBrokers>,
 }
 
 struct Account {
@@ -74,6 +76,7 @@ impl Accounts {
             sign_ins,
             attempts: Mutex::default(),
             open: Mutex::default(),
+            known_brokers: Arc::default(),
         }
     }
 
@@ -89,7 +92,8 @@ impl Accounts {
         let profile = loaded.map_err(SignInError::Cluster)?.password(user, password);
         let source = Source::new(user, browser);
         lock(&self.attempts).begin(&source, Instant::now()).map_err(SignInError::Limited)?;
-        match Client::connect_configured(profile.clone(), connect::client_config()).await {
+        match Client::connect_configured(self.known_brokers.add_to(&profile), connect::client_config()).await
+        {
             Ok(client) => {
                 lock(&self.attempts).succeed(source);
                 self.start_session(profile, client)
@@ -152,7 +156,7 @@ impl Accounts {
         let index = existing.unwrap_or(open.len());
         if existing.is_none() && open.len() < USERS_MAX {
             let context = Context::new(client, self.options.clone(), SignIn::Password);
-            spawn(watch_login(context.clone()));
+            spawn(watch_login(context.clone(), self.known_brokers.clone(), profile.address().to_owned()));
             let router = site::router(context.clone());
             let sessions = Sessions::new(self.times);
             open.push(Account { profile, context, router, sessions, job_seen_at: None });
@@ -170,16 +174,18 @@ impl Drop for Account {
     }
 }
 
-/// Closes the context once the brokers refuse its password, and the client once the context is closed.
-async fn watch_login(context: Arc<Context>) {
+/// Closes the context once the brokers refuse its password, and the client once the context is closed. Meanwhile it stores the
+/// brokers of the cluster at the `configured` address.
+async fn watch_login(context: Arc<Context>, known_brokers: Arc<KnownBrokers>, configured: String) {
     let admin = context.client.admin();
     let wait_for_refusal = async {
-        // This request needs no permission.
-        while !admin
-            .describe_cluster()
-            .await
-            .is_err_and(|error| error.code() == Some(ErrorCode::NotAuthorized))
-        {
+        loop {
+            // This request needs no permission.
+            match admin.describe_cluster().await {
+                Ok(cluster) => known_brokers.store(&configured, &cluster.brokers),
+                Err(error) if error.code() == Some(ErrorCode::NotAuthorized) => break,
+                Err(_) => {}
+            }
             sleep(CHECK_INTERVAL).await;
         }
         log(&format!("{} was signed out: the password is no longer valid", context.client.principal()));

@@ -9,6 +9,7 @@ mod accounts;
 mod attempts;
 mod connections;
 mod exposure;
+mod known_brokers;
 mod routes;
 mod sessions;
 mod tls;
