@@ -27,6 +27,13 @@ test("brokers are drained, emptied, stopped under load and started", async (t) =
   await confirm(page);
   const { state, leads } = (await status()).brokers[1];
   assert.deepEqual([state, leads], ["draining", 0]);
+  await page.locator(".cluster-verdict.warning", { hasText: "broker 2 is drained" }).waitFor();
+  await page.goto("/");
+  await page.getByRole("heading", { level: 1, name: /but broker 2 is drained/ }).waitFor();
+  const drained = page.locator(".findings li", { hasText: "the broker is drained" });
+  assert.match(await drained.locator("code").innerText(), /^quire cluster drain 2 --undo/);
+  await inspect(page, "now-drained");
+  await drained.getByRole("link").click();
   await press(page, 2, "Undo drain");
   const undo = await shownCommand(page);
   await confirm(page);

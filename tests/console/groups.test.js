@@ -166,7 +166,6 @@ test("a running group is paused, moved and resumed", async (t) => {
   await page.locator(".group-facts").getByText("by admin since").waitFor();
   await inspect(page, "group-paused");
   for (const [to, fields, expected] of /** @type {const} */ ([["offset", { offset: "4" }, 4], ["undo", {}, 10]])) {
-    await page.getByLabel("While its members run").check();
     await dryRun(page, to, fields);
     assert.match(await shownCommand(page), /--live --profile dev$/);
     await confirm(page);
@@ -181,7 +180,6 @@ test("a running group is paused, moved and resumed", async (t) => {
   assert.equal(await committed(), 4);
 
   // The button of a reset that has moved nothing must not take back the one before it.
-  await page.getByLabel("While its members run").check();
   await dryRun(page, "offset", { offset: "4" });
   await confirm(page);
   await undo.click();

@@ -2,11 +2,12 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use quire_protocol::advice::Advice;
+use quire_protocol::advice::{Advice, Command, Sentence};
 use quire_protocol::rpc::control;
 use quire_protocol::{BrokerId, Timestamp};
 
 use super::PartitionMove;
+use crate::advice::{self, Audience};
 
 /// A broker's version, disk, clock and certificates.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -77,6 +78,8 @@ pub struct Finding {
     pub summary: String,
     /// Current figures, and what to do.
     pub detail: String,
+    /// The first command that the detail advises, without flags that select a cluster.
+    pub command: Option<Command>,
     /// Whether the cluster is harmed unless a person acts.
     pub needs_action: bool,
     /// The stable name of the check, as in the manual and the metric `quire_findings`.
@@ -182,10 +185,13 @@ impl Finding {
         };
         let control::Finding { summary, detail, needs_action, check, event_number, event_at, advice, .. } =
             finding;
+        let detail = Sentence::decode(detail, advice.as_ref());
+        let command = detail.commands().next().cloned();
         Finding {
             reported_by,
             summary,
-            detail: crate::advice::received(detail, advice.as_ref()),
+            detail: advice::render(detail, Audience::User),
+            command,
             needs_action,
             check,
             severity,

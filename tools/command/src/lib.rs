@@ -17,6 +17,7 @@ pub mod failure;
 pub mod flags;
 pub mod group;
 pub mod input_kind;
+pub mod interface;
 pub mod local;
 pub mod mirror;
 pub mod offset_list;

@@ -11,6 +11,7 @@
     const outcome = dialogBody.querySelector("[data-outcome]");
     if (outcome instanceof HTMLElement) {
       sessionStorage.setItem("outcome", outcome.textContent ?? "");
+      sessionStorage.setItem("tone", outcome.dataset.outcome ?? "");
       sessionStorage.setItem("undo", outcome.dataset.undo ?? "");
       if (outcome.dataset.address) location.assign(outcome.dataset.address);
       else location.reload();
@@ -22,12 +23,12 @@
   function showOutcomeOfLastChange() {
     const message = sessionStorage.getItem("outcome");
     const undo = sessionStorage.getItem("undo");
-    sessionStorage.removeItem("outcome");
-    sessionStorage.removeItem("undo");
+    const tone = sessionStorage.getItem("tone");
+    for (const key of ["outcome", "undo", "tone"]) sessionStorage.removeItem(key);
     const notice = document.getElementById("outcome");
     if (!message || !notice) return;
 
-    Object.assign(notice, { textContent: message, hidden: false });
+    Object.assign(notice, { textContent: message, className: `notice ${tone}`, hidden: false });
     if (undo) {
       const button = Object.assign(document.createElement("button"), { type: "button", textContent: "Undo" });
       Object.assign(button.dataset, { hxPost: undo, hxTarget: "#dialog-body", hxSwap: "innerHTML" });

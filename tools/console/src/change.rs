@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use crate::command_line::CommandLine;
 use crate::context::{Context, Routes};
 use crate::server::FORM_BYTES_MAX;
-use crate::view::{self, Fragment, PageError};
+use crate::view::{self, Fragment, PageError, Tone};
 use crate::{deadline, params};
 
 /// A change to the cluster. The type is a flat struct of its form's fields.
@@ -59,9 +59,27 @@ pub enum Confirmation {
 
 /// The result of a change. The browser loads `address` and shows `message` there.
 pub struct Outcome {
-    pub message: String,
+    message: String,
+    tone: Tone,
     /// `None` loads the current page again.
     pub address: Option<String>,
+}
+
+impl Outcome {
+    /// The change has had its whole effect.
+    pub fn done(message: String) -> Outcome {
+        Outcome { message, tone: Tone::Good, address: None }
+    }
+
+    /// The cluster has accepted the change, but the change has not finished, or the user must check its effect.
+    pub fn warning(message: String) -> Outcome {
+        Outcome { message, tone: Tone::Warning, address: None }
+    }
+
+    /// Leads to another page.
+    pub fn at(self, address: String) -> Outcome {
+        Outcome { address: Some(address), ..self }
+    }
 }
 
 /// A confirmed form, encoded as one field. Browsers would alter line ends and NUL in separate hidden fields.
@@ -136,8 +154,11 @@ async fn apply<C: Change>(
         outcome
     })
     .await;
-    let Outcome { message, address } = applied.map_err(|error| Failure::failed(error.to_string()))??;
-    Ok(Fragment(html! { p data-outcome data-address=[address] data-undo=[undo] { (view::text(&message)) } }))
+    let Outcome { message, tone, address } =
+        applied.map_err(|error| Failure::failed(error.to_string()))??;
+    Ok(Fragment(html! {
+        p data-outcome=(tone.class()) data-address=[address] data-undo=[undo] { (view::text(&message)) }
+    }))
 }
 
 fn read_form(body: Result<String, StringRejection>) -> Result<String, Failure> {

@@ -18,11 +18,12 @@ pub struct CommandLine {
 impl CommandLine {
     /// Starts `quire SUBCOMMAND`, with the flags that select the console's cluster.
     pub fn new(choice: &ClusterChoice, subcommand: &str) -> CommandLine {
-        CommandLine {
-            input: String::new(),
-            command: Command::new(subcommand),
-            cluster_flags: choice.shell_flags(),
-        }
+        CommandLine::of(choice, Command::new(subcommand))
+    }
+
+    /// Adds the flags that select the console's cluster to a command.
+    pub fn of(choice: &ClusterChoice, command: Command) -> CommandLine {
+        CommandLine { input: String::new(), command, cluster_flags: choice.shell_flags() }
     }
 
     /// Adds a positional argument.

@@ -74,13 +74,13 @@ impl Jobs {
             Arc::new(Job { id, section, title, status: watch::Sender::default(), task: OnceLock::new() });
         jobs.push(job.clone());
         let task = spawn(work(job.clone()));
-        let address = Some(job.address());
+        let address = job.address();
         job.task.get_or_init(|| task.abort_handle());
         spawn(async move {
             let result = task.await.unwrap_or_else(|error| Err(Failure::failed(error.to_string())));
             job.status.send_modify(|status| status.result = Some(result));
         });
-        Ok(Outcome { message: String::new(), address })
+        Ok(Outcome::done(String::new()).at(address))
     }
 
     /// Ends all jobs at once, without their pending work.

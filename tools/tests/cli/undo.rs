@@ -529,7 +529,7 @@ fn a_second_reset_prints_the_way_back_from_the_first() {
     assert!(!reset("--to 8").contains("warning"), "a reset that moves nothing replaces nothing");
 
     let notes = reset("--to 2");
-    assert!(notes.contains("--undo no longer takes back the reset that admin made"), "{notes}");
+    assert!(notes.contains("an undo no longer takes back the reset that admin made"), "{notes}");
     let advised =
         notes.lines().find_map(|line| line.split_once("before it: quire group reset g ")).expect("advice").1;
     reset(advised);

@@ -2,7 +2,7 @@
 
 use clap::Args;
 use quire_client::{Client, Severity};
-use quire_command::advice;
+use quire_command::cluster::brokers::stored_events;
 use quire_command::failure::Failure;
 use quire_command::flags::JsonArg;
 use quire_command::output::{self, one_line};
@@ -29,12 +29,7 @@ pub struct DismissArgs {
 
 pub(super) async fn run(client: &Client, args: &DismissArgs) -> Result<(), Failure> {
     let report = client.admin().cluster_report().await?;
-    if !report.details.iter().any(|details| Some(details.broker) == report.status.controller) {
-        let why = "nothing dismissed: the controller, which lists the events, does not answer";
-        return Err(Failure::failed(why).hint(format!("see: {}", advice!("cluster status"))));
-    }
-
-    let stored = report.findings.iter().filter_map(|finding| Some((finding.event_number?, &finding.summary)));
+    let stored = stored_events(&report)?.into_iter().map(|(number, finding)| (number, &finding.summary));
     let chosen = Vec::from_iter(stored.filter(|(number, _)| args.all || args.numbers.contains(number)));
     let numbers = Vec::from_iter(chosen.iter().map(|(number, _)| *number));
     if !numbers.is_empty() {

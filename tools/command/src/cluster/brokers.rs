@@ -104,6 +104,18 @@ pub fn finding_detail(finding: &Finding) -> String {
     }
 }
 
+/// Returns the events that can be dismissed, with their numbers.
+///
+/// # Errors
+/// If the controller did not answer, so that the report lacks them.
+pub fn stored_events(report: &ClusterReport) -> Result<Vec<(u64, &Finding)>, Failure> {
+    if !report.details.iter().any(|details| Some(details.broker) == report.status.controller) {
+        let why = "nothing dismissed: the controller, which lists the events, does not answer";
+        return Err(Failure::failed(why).hint(format!("see: {}", advice!("cluster status"))));
+    }
+    Ok(report.findings.iter().filter_map(|finding| Some((finding.event_number?, finding))).collect())
+}
+
 /// Returns the failure of a drain after which `broker` still leads partitions.
 pub fn incomplete_drain(broker: BrokerId) -> Failure {
     Failure::failed(format!(

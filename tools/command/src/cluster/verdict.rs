@@ -1,6 +1,6 @@
 //! The first line of `quire cluster status`: whether the cluster is healthy, and if not, why.
 
-use quire_client::{BrokerState, ClusterReport, ClusterStatus, Finding, Severity};
+use quire_client::{BrokerId, BrokerState, ClusterReport, ClusterStatus, Finding, Severity};
 
 use crate::output::{counted, list};
 
@@ -46,13 +46,29 @@ pub fn summarize_with_imbalance(report: &ClusterReport, imbalance: Option<&str>)
         (behind > 0).then(|| format!("all brokers serve, and {} {catch} up", partition_count(behind)));
     let text = state.clone().unwrap_or_else(|| "all well".to_owned());
     let warnings = listed_warnings(report).map(|finding| finding.summary.as_str());
-    let warnings = warnings.chain(imbalance.and(Some("leaders are uneven")));
+    let drained = describe_drained(status);
+    let warnings = warnings.chain(drained.as_deref()).chain(imbalance.and(Some("leaders are uneven")));
     HealthSummary { text: with_warnings(text, warnings), state, is_well: true }
 }
 
 /// Returns the findings that the verdict of a healthy cluster mentions.
 pub fn listed_warnings(report: &ClusterReport) -> impl Iterator<Item = &Finding> {
     report.findings.iter().filter(|finding| finding.severity != Severity::Info)
+}
+
+/// Returns the brokers that run, but take no leaderships.
+pub fn drained_brokers(status: &ClusterStatus) -> impl Iterator<Item = BrokerId> {
+    let draining = status.brokers.iter().filter(|broker| broker.state == BrokerState::Draining);
+    draining.map(|broker| broker.broker.id).filter(|id| !status.unasked.contains(id))
+}
+
+/// Returns `broker 2 is drained`, if a broker is.
+pub fn describe_drained(status: &ClusterStatus) -> Option<String> {
+    match Vec::from_iter(drained_brokers(status)).as_slice() {
+        [] => None,
+        [broker] => Some(format!("broker {broker} is drained")),
+        brokers => Some(format!("brokers {} are drained", list(brokers))),
+    }
 }
 
 /// Appends findings that need no action yet, so that the first line does not contradict the warnings below it.

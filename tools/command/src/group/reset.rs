@@ -13,6 +13,7 @@ use super::{away, group_failure, group_failure_with_nearest, snapshot, warnings}
 use crate::advice;
 use crate::connect;
 use crate::failure::Failure;
+use crate::interface::{Interface, LIVE_LABEL};
 use crate::offset_list::OffsetList;
 use crate::output::{self, counted, thousands};
 use crate::position::reject_time_as_offset;
@@ -45,6 +46,7 @@ pub struct Request {
     offsets: OffsetList,
     is_live: bool,
     is_forward_only: bool,
+    interface: Interface,
 }
 
 impl Request {
@@ -58,6 +60,7 @@ impl Request {
             offsets: OffsetList::default(),
             is_live: false,
             is_forward_only: false,
+            interface: Interface::CommandLine,
         }
     }
 
@@ -87,6 +90,26 @@ impl Request {
     #[must_use]
     pub fn forward_only(self, is_forward_only: bool) -> Request {
         Request { is_forward_only, ..self }
+    }
+
+    /// Sets the interface whose flags or fields the advice names.
+    #[must_use]
+    pub fn made_in(self, interface: Interface) -> Request {
+        Request { interface, ..self }
+    }
+
+    fn live_advice(&self) -> String {
+        match self.interface {
+            Interface::CommandLine => "or move it while it runs: add --live".to_owned(),
+            Interface::Console => format!("or tick “{LIVE_LABEL}”"),
+        }
+    }
+
+    fn topic_option(&self) -> &'static str {
+        match self.interface {
+            Interface::CommandLine => "--topic TOPIC",
+            Interface::Console => "fill in “Topic”",
+        }
     }
 
     fn has_selection(&self) -> bool {
@@ -225,7 +248,7 @@ pub async fn plan(client: &Client, request: &Request) -> Result<Plan, Failure> {
         .map(|report| (Some(report.description), report.share, report.last_reset, report.pause))
         .unwrap_or_default();
     if let Some(group) = group.as_ref().filter(|group| !group.members.is_empty() && !request.is_live) {
-        return Err(away::not_empty_failure(group, "reset it").hint("or move it while it runs: add --live"));
+        return Err(away::not_empty_failure(group, "reset it").hint(request.live_advice()));
     }
     let mut plan = Plan {
         changes: Vec::new(),
@@ -244,7 +267,7 @@ pub async fn plan(client: &Client, request: &Request) -> Result<Plan, Failure> {
             return Err(Failure::failed(
                 "the last reset has not finished, and can only be cancelled as a whole",
             )
-            .hint("leave out --topic and --partition, or wait for it"));
+            .hint("name no topic and no partition, or wait for it"));
         }
         plan.notes.push("the last reset has not written its offsets yet, so the undo cancels it".to_owned());
         return Ok(plan);
@@ -310,7 +333,7 @@ fn describe_replaced_reset(request: &Request, last: &LastReset, now: Timestamp) 
     }
 
     let mut warning = format!(
-        "warning: after this reset, --undo no longer takes back the reset that {} made at {}",
+        "warning: after this reset, an undo no longer takes back the reset that {} made at {}",
         output::one_line(&last.by),
         time::show_seconds(last.at)
     );
@@ -380,7 +403,11 @@ fn select_topics(request: &Request, group: Option<&GroupDescription>) -> Result<
     }
     let Some(group) = group else {
         return Err(Failure::usage(format!("no group \"{}\" (UNKNOWN_GROUP, not retriable)", request.group))
-            .hint(format!("see what there is: {}   or create it: --topic TOPIC", advice!("group list"))));
+            .hint(format!(
+                "see what there is: {}   or create it: {}",
+                advice!("group list"),
+                request.topic_option()
+            )));
     };
     let mut topics = group.offsets.iter().map(|offset| offset.topic.clone()).collect_set();
     if let Target::To(_) | Target::Listed = request.target {
@@ -388,7 +415,7 @@ fn select_topics(request: &Request, group: Option<&GroupDescription>) -> Result<
     }
     if topics.is_empty() {
         let what = format!("group \"{}\" has committed nothing yet", request.group);
-        return Err(Failure::usage(what).hint("name its topic: --topic TOPIC"));
+        return Err(Failure::usage(what).hint(format!("name its topic: {}", request.topic_option())));
     }
     Ok(topics)
 }
@@ -538,7 +565,7 @@ async fn plan_topic(
         flags.push_str(if request.is_live { " --to OFFSET --live" } else { " --to beginning" });
         let command = output::advise(command!("group reset {}", request.group).flags(&flags));
         return Err(Failure::failed(format!("group \"{}\" has committed nothing in {topic}", request.group))
-            .hint(format!("use --to: {command}")));
+            .hint(format!("choose a position instead of a shift: {command}")));
     }
     if planned.len() < found.len() {
         let left = counted((found.len() - planned.len()) as u64, "partition");

@@ -102,12 +102,11 @@ pub fn describe_wait(group: &GroupDescription, change: &PendingGroupChange, has_
 pub async fn find_unfetched(admin: &Admin, group: &str) -> Option<String> {
     // The change has finished, even if the coordinator fails now.
     let unfetched = admin.group_report(group).await.ok()?.unfetched;
-    let topic = &unfetched.first()?.topic;
-    let named = Vec::from_iter(unfetched.iter().map(|it| (it.topic.as_str(), it.id.partition.0)));
-    let mut partitions = format_partitions(&named);
-    if unfetched.iter().all(|other| other.topic == *topic) {
-        partitions += &format!(" of {topic}");
+    if unfetched.is_empty() {
+        return None;
     }
+    let named = Vec::from_iter(unfetched.iter().map(|it| (it.topic.as_str(), it.id.partition.0)));
+    let partitions = format_partitions(&named);
     Some(format!(
         "no member has fetched the new offsets of {partitions}, so the program may continue at its old position"
     ))

@@ -67,7 +67,7 @@ pub fn before_resume(group: &GroupDescription, pause: Option<&GroupPause>) -> Ve
     let warnings = new.map(|topic| {
         format!(
             "the group has no offset in {}. If a partition has records from before the pause, auto.offset.reset=latest also skips \
-             its later ones; a reset of that topic to {} with --live delivers those",
+             its later ones; a live reset of that topic to {} delivers those",
             one_line(topic),
             time::show_seconds(pause.at)
         )
@@ -135,7 +135,7 @@ fn by_topic<'a>(
 fn name_partitions(partitions: &[&GroupProgress]) -> String {
     let named =
         Vec::from_iter(partitions.iter().map(|progress| (progress.topic.as_str(), progress.id.partition.0)));
-    format!("{} of {}", format_partitions(&named), partitions[0].topic)
+    format_partitions(&named)
 }
 
 #[cfg(test)]

@@ -32,7 +32,8 @@ pub fn list_risks(topics: &[MirroredTopic], keeps_all: bool) -> Vec<String> {
             Vec::from_iter(going_back.iter().copied().filter(|topic| has_transactions(topic)));
         if let Some(loss) = failover_loss(transactional.iter().copied()) {
             risks.push(format!(
-                "a restore point keeps the transactions of {} whole, and is {} old; --keep-all keeps the later records instead",
+                "a restore point keeps the transactions of {} whole, and is {} old; \
+                 a promotion with --keep-all keeps the later records instead",
                 name_topics(&transactional),
                 format_loss(loss)
             ));

@@ -265,7 +265,7 @@ fn complete_offsets(offsets: &mut OffsetList, ends: &[PartitionOffset], into: &s
 fn search_failure(error: impl Into<ConsumeError>) -> Failure {
     let error = error.into();
     let is_refused = error.code() == Some(ErrorCode::NotAuthorized);
-    let failure = Failure::from(error).context("--skip-copied");
+    let failure = Failure::from(error).context("the search for earlier copies");
     match is_refused {
         true => failure
             .hint("or leave out --skip-copied: records that were sent after a failed one may then repeat"),

@@ -12,6 +12,7 @@ use quire_protocol::batch::{self, BatchBuilder};
 use quire_protocol::limits;
 
 use crate::failure::Failure;
+use crate::interface::Interface;
 use crate::output::{counted, thousands};
 use crate::topic::settings::{has_append_times, is_compacted};
 use crate::{connect, partitioner};
@@ -51,6 +52,7 @@ pub struct Copy {
     /// `None` keeps each record's partition.
     hash: Option<KeyHash>,
     keeps_timestamps: bool,
+    interface: Interface,
     /// That of the first compressed batch in the source. It stays, because each change must wait for the records in flight.
     compression: Compression,
     producers: Vec<(Compression, Producer)>,
@@ -106,6 +108,7 @@ impl Copy {
             batch_bytes_max: batch_bytes_max.unwrap_or(limits::MESSAGE_BYTES_DEFAULT),
             hash: Some(KeyHash::Murmur2),
             keeps_timestamps: false,
+            interface: Interface::CommandLine,
             compression: Compression::None,
             producers: Vec::new(),
             outstanding: VecDeque::new(),
@@ -144,10 +147,24 @@ impl Copy {
             _ if source.partitions() == self.partitions => None,
             (false, None) => Some(KeyHash::Murmur2),
             (true, _) => {
-                return Err(partitioner::unknown_failure(&self.topic).hint("choose one with --partitioner"));
+                let advice = format!("choose one with {}", self.partitioner_option());
+                return Err(partitioner::unknown_failure(&self.topic).hint(advice));
             }
         };
         Ok(Copy { hash, ..self })
+    }
+
+    /// Sets the interface whose flags or fields the advice names.
+    #[must_use]
+    pub fn made_in(self, interface: Interface) -> Copy {
+        Copy { interface, ..self }
+    }
+
+    fn partitioner_option(&self) -> &'static str {
+        match self.interface {
+            Interface::CommandLine => "--partitioner",
+            Interface::Console => "the field “Partitions”",
+        }
     }
 
     /// Gives the copies their originals' timestamps, in place of the time of the replay.
@@ -188,8 +205,13 @@ impl Copy {
         if self.hash.is_some() || partition.0 < self.partitions {
             return Ok(());
         }
-        Err(Failure::usage(format!("--partitioner keep: \"{}\" has no partition {partition}", self.topic))
-            .hint("choose partitions by the key instead, with --partitioner murmur2 or --partitioner crc32"))
+        let what = format!(
+            "the copies cannot keep their partitions: \"{}\" has no partition {partition}",
+            self.topic
+        );
+        let option = self.partitioner_option();
+        Err(Failure::usage(what)
+            .hint(format!("choose partitions by the key instead: set {option} to murmur2 or crc32")))
     }
 
     /// Enqueues the record once there is room. `compression` is that of its batch. If cancelled, the record may or may not be sent.

@@ -250,7 +250,7 @@ impl SendProgress {
         Failure::failed(format!(
             "stopped before offset {offset} of partition {partition}: sent and outstanding letters alternate too often to store them"
         ))
-        .hint(format!("first send the earlier letters, or give them up with --mark-sent; see them with: {earlier}"))
+        .hint(format!("first send the earlier letters, or give them up on the command line with --mark-sent; see them with: {earlier}"))
     }
 
     async fn refresh(&mut self) -> Result<(), Failure> {

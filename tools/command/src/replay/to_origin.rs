@@ -19,12 +19,12 @@ use super::progress::{LetterSpan, SendProgress};
 use super::trust::LetterTrust;
 use crate::advice;
 use crate::failure::Failure;
+use crate::interface::{Interface, OVERWRITE_KEYS_LABEL};
 use crate::output::{self, counted, thousands};
 
 /// The most origins of one run. Headers name them, so their number has no other bound.
 const ORIGINS_MAX: usize = 100_000;
 const UNCONFIRMED_LISTED_MAX: usize = 20;
-const TRUST_ADVICE: &str = "--trust-letters sends it anyway";
 
 /// The action that a run applies to the letters that it selects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -60,6 +60,7 @@ pub struct OriginSender {
     producers: Option<Producers>,
     /// Whether compacted and key-indexed origins are allowed.
     may_overwrite_keys: bool,
+    interface: Interface,
     /// Each origin topic's partition count, or why it cannot be used.
     topics: HashMap<Arc<str>, Result<u32, String>>,
     origins: BTreeMap<Origin, OriginSummary>,
@@ -126,6 +127,7 @@ impl OriginSender {
             client: client.clone(),
             producers: (!is_dry_run).then(build_producers),
             may_overwrite_keys,
+            interface: Interface::CommandLine,
             action,
             progress,
             marked: 0,
@@ -141,6 +143,26 @@ impl OriginSender {
             in_flight_counts: HashMap::new(),
             not_dead_letters: 0,
             first_not_dead_letter: None,
+        }
+    }
+
+    /// Sets the interface whose flags or fields the advice names.
+    #[must_use]
+    pub fn made_in(self, interface: Interface) -> OriginSender {
+        OriginSender { interface, ..self }
+    }
+
+    fn trust_advice(&self) -> &'static str {
+        match self.interface {
+            Interface::CommandLine => "--trust-letters sends it anyway",
+            Interface::Console => "only the command line can send it, with --trust-letters",
+        }
+    }
+
+    fn overwrite_option(&self) -> String {
+        match self.interface {
+            Interface::CommandLine => "--overwrite-keys".to_owned(),
+            Interface::Console => format!("“{OVERWRITE_KEYS_LABEL}”"),
         }
     }
 
@@ -183,7 +205,8 @@ impl OriginSender {
         let origin = Origin { topic: letter.topic.as_str().into(), partition: letter.partition.0 };
         if self.origins.len() >= ORIGINS_MAX && !self.origins.contains_key(&origin) {
             let what = format!("the dead letters have more than {} origins", thousands(ORIGINS_MAX as u64));
-            return Err(Failure::failed(what).hint("replay a part of them: --partition, --from, --until"));
+            return Err(Failure::failed(what)
+                .hint("replay a part of them on the command line: --partition, --from, --until"));
         }
         self.wait_for_room(&span).await?;
         let original = match self.check_origin(&origin).await? {
@@ -223,6 +246,7 @@ impl OriginSender {
         record: &ConsumedRecord,
         letter: &DeadLetter,
     ) -> Result<Result<(Record, bool), String>, Failure> {
+        let trust_advice = self.trust_advice();
         let is_trusted = match &mut self.trust {
             Some(trust) => trust.writers_may_write(&self.client, &record.topic, &letter.topic).await?,
             None => true,
@@ -248,7 +272,7 @@ impl OriginSender {
                 return Ok(Err(format!("the original record cannot be read: {error}")));
             }
             Err(error) => {
-                return Ok(Err(format!("the original record cannot be read: {error}; {TRUST_ADVICE}")));
+                return Ok(Err(format!("the original record cannot be read: {error}; {trust_advice}")));
             }
         };
         let has_copy = has_copy(record, letter);
@@ -269,11 +293,11 @@ impl OriginSender {
             _ if !has_copy => return refuse("was deleted, and its dead letter has no copy"),
             _ if may_be_aborted => {
                 return refuse(&format!(
-                    "was deleted, and its transaction may have been aborted; {TRUST_ADVICE}"
+                    "was deleted, and its transaction may have been aborted; {trust_advice}"
                 ));
             }
             Original::Different if !is_trusted => {
-                return refuse(&format!("differs from its dead letter; {TRUST_ADVICE}"));
+                return refuse(&format!("differs from its dead letter; {trust_advice}"));
             }
             Original::Different | Original::Missing => {
                 ((copy_in(record, letter), letter.is_from_share_group), true)
@@ -285,7 +309,7 @@ impl OriginSender {
             && !trust.group_confirms(&self.client, &record.topic, letter).await?
         {
             return refuse(&format!(
-                "cannot be compared with its dead letter, which a user without access to the origin may have written; {TRUST_ADVICE}"
+                "cannot be compared with its dead letter, which a user without access to the origin may have written; {trust_advice}"
             ));
         }
         self.untrusted_repeats += u64::from(has_original && !is_trusted);
@@ -497,7 +521,8 @@ impl OriginSender {
             let partitions = match self.client.admin().describe_topic_metadata(&origin.topic).await {
                 Ok(topic) => match describe_key_state(&topic).filter(|_| !self.may_overwrite_keys) {
                     Some(state) => Err(format!(
-                        "the topic {state}, so an old record would become its key's latest; --overwrite-keys allows that"
+                        "the topic {state}, so an old record would become its key's latest; {} allows that",
+                        self.overwrite_option()
                     )),
                     None => Ok(topic.partitions.len() as u32),
                 },

@@ -67,7 +67,7 @@ impl GroupRow {
     }
 
     pub fn needs_attention(&self) -> bool {
-        !self.is_mirrored && (self.is_behind() || self.finding.is_some())
+        !self.is_mirrored && (self.is_behind() || self.finding.is_some() || self.paused_by.is_some())
     }
 
     pub fn is_stuck(&self) -> bool {

@@ -46,7 +46,7 @@ pub fn layout(context: &Context, page: &Page) -> Markup {
                 #console-lost {}
             }
             main #main tabindex="-1" {
-                p #outcome .notice.good role="status" hidden {}
+                p #outcome .notice role="status" hidden {}
                 @if !page.stream.starts_with("/jobs/") { (context.jobs.running_links()) }
                 (page.body)
             }

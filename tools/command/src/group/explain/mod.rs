@@ -230,7 +230,7 @@ pub(super) fn member_label(member: &GroupMember) -> String {
     format!("{} ({} at {})", member_name(member), one_line(&member.client_name), member.host)
 }
 
-/// Formats `partition 3` or `partitions 1, 2, 3, 4 and 12 more`, with topic names if there are several.
+/// Formats `partition 3 of orders`, `partitions 1, 2, 3, 4 and 12 more of orders`, or `partitions orders/1, refunds/0`.
 pub(super) fn format_partitions(partitions: &[(&str, u32)]) -> String {
     let topics = partitions.iter().map(|(topic, _)| *topic).collect_set();
     let one = |(topic, partition): &(&str, u32)| match topics.len() {
@@ -244,6 +244,9 @@ pub(super) fn format_partitions(partitions: &[(&str, u32)]) -> String {
     text.push_str(&partitions.iter().take(LISTED_PARTITIONS_MAX).map(one).collect::<Vec<_>>().join(", "));
     if partitions.len() > LISTED_PARTITIONS_MAX {
         text.push_str(&format!(" and {} more", partitions.len() - LISTED_PARTITIONS_MAX));
+    }
+    if let (Some(topic), 1) = (topics.first(), topics.len()) {
+        text.push_str(&format!(" of {topic}"));
     }
     text
 }
@@ -423,14 +426,12 @@ fn check_unassigned(now: &Snapshot, findings: &mut Vec<Finding>) {
     if partitions.is_empty() {
         return;
     }
-    let topics = partitions.iter().map(|partition| partition.topic.as_str()).collect_set();
     add_finding(
         findings,
         Severity::Stuck,
         format!(
-            "{} of {}: not assigned to a member, because the group's {} can read no more partitions of one broker",
+            "{}: not assigned to a member, because the group's {} can read no more partitions of one broker",
             format_assignment(partitions),
-            topics.into_iter().collect::<Vec<_>>().join(", "),
             counted(members, "member")
         ),
         "start more members: these partitions are assigned to them at once",

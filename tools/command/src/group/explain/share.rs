@@ -373,7 +373,7 @@ mod tests {
         let failed = findings(|it| (it.rejected, it.dead_letter_error) = (2, Some("no leader".into())));
         let what = "partition 0 of flights: the dead-letter topic dlq.a is unavailable for 2 rejected records: no leader";
         assert_eq!(failed, [(Severity::Slow, what.to_owned())]);
-        let what = "partition 0: no member fetches the 490 waiting records";
+        let what = "partition 0 of flights: no member fetches the 490 waiting records";
         assert_eq!(findings(|it| it.finished = 3), [(Severity::Slow, what.to_owned())]);
     }
 }

@@ -62,7 +62,7 @@ fn silent_member_is_reported_with_remaining_session() {
     assert_eq!(findings[0].weight, Severity::Stuck);
     assert_eq!(
         findings[0].what,
-        "member worker-b (billing/1.0 at 10.0.0.11) has sent no heartbeat for 40.0 s, and no member reads its partition 1"
+        "member worker-b (billing/1.0 at 10.0.0.11) has sent no heartbeat for 40.0 s, and no member reads its partition 1 of flights"
     );
     let next = "in 5.00 s the group removes it, and the other members get its partitions";
     assert!(findings[0].todo.contains(next), "{}", findings[0].todo);
@@ -98,7 +98,7 @@ fn member_without_commits_is_reported_with_its_lag() {
     assert_eq!(
         problems(&snapshot(vec![member("a", &[3, 4])], held)),
         [
-            "partition 3: member a (billing/1.0 at 10.0.0.11) has committed nothing for 41.0 s, and 18,000 records wait"
+            "partition 3 of flights: member a (billing/1.0 at 10.0.0.11) has committed nothing for 41.0 s, and 18,000 records wait"
         ]
     );
     let mut never = progress(3, 20, 0, 0, Some(0));
@@ -106,7 +106,7 @@ fn member_without_commits_is_reported_with_its_lag() {
     assert_eq!(
         problems(&snapshot(vec![member("a", &[3])], vec![never])),
         [
-            "partition 3: member a (billing/1.0 at 10.0.0.11) has not committed anything yet, and 20 records wait"
+            "partition 3 of flights: member a (billing/1.0 at 10.0.0.11) has not committed anything yet, and 20 records wait"
         ]
     );
 }
@@ -182,7 +182,9 @@ fn slow_revocation_reports_owner_and_waiter() {
         "{problems:?}"
     );
     assert!(
-        problems.iter().any(|what| what.contains("waits for partition 1, which a-012345 still has")),
+        problems
+            .iter()
+            .any(|what| what.contains("waits for partition 1 of flights, which a-012345 still has")),
         "{problems:?}"
     );
     assert!(
@@ -200,7 +202,7 @@ fn growing_lag_is_reported_with_both_rates() {
     let problems: Vec<_> = explain(&earlier, &now).into_iter().map(|finding| finding.what).collect();
     assert_eq!(
         problems,
-        ["partition 0: 2,000 records/s come in and 500/s are processed: the group falls behind"]
+        ["partition 0 of flights: 2,000 records/s come in and 500/s are processed: the group falls behind"]
     );
 }
 
@@ -258,7 +260,8 @@ fn open_transaction(first_offset: u64, seconds: u64) -> BlockingTransaction {
 fn an_open_transaction_is_blamed_in_place_of_the_member_that_waits_for_it() {
     let mut snapshot = snapshot(vec![member("a", &[3])], vec![progress(3, 20_000, 2000, 41, Some(0))]);
     snapshot.transactions = vec![open_transaction(2001, 40)];
-    let what = "partition 3: transaction \"pay 1\" of user checkout has been open for 40.0 s, and committed reads stop at offset 2,001";
+    let what = "partition 3 of flights: transaction \"pay 1\" of user checkout has been open for 40.0 s, \
+                and committed reads stop at offset 2,001";
     let todo = "check its producer; it times out within 20.0 s, or abort it now: quire transaction abort 'pay 1' --older-than 40s";
     assert_eq!(
         explain(&snapshot, &snapshot),
@@ -281,7 +284,7 @@ fn pending_offsets_are_reported_by_producer_id_if_the_owner_is_unknown() {
         first_offsets,
         ..open_transaction(0, 0)
     }];
-    let what = "partition 3: a transaction of producer 7 is open with offsets of the group, \
+    let what = "partition 3 of flights: a transaction of producer 7 is open with offsets of the group, \
         and a new member cannot start reading there until it ends";
     assert_eq!(problems(&snapshot), [what]);
 }

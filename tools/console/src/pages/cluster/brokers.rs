@@ -4,10 +4,11 @@ use maud::{Markup, html};
 use quire_client::Severity;
 use quire_client::{BrokerDetails, BrokerState, BrokerStatus, ClusterDescription, ClusterReport};
 use quire_command::cluster::brokers::{self, StatusLine};
-use quire_command::cluster::verdict::{listed_warnings, summarize_with_imbalance};
+use quire_command::cluster::verdict::{describe_drained, listed_warnings, summarize_with_imbalance};
 use quire_command::output::{bytes, thousands};
 
 use super::drain::Drain;
+use super::findings::{DismissEvent, page_of};
 use super::{UNDER_REPLICATED_NOTE, local};
 use crate::change;
 use crate::context::Context;
@@ -30,9 +31,11 @@ const COLUMNS: [(&str, &str); 10] = [
 pub fn report(context: &Context, Health { report, imbalance, .. }: &Health, may_change: bool) -> Markup {
     let verdict = summarize_with_imbalance(report, imbalance.as_deref());
     let status = &report.status;
-    let tone = match (verdict.is_well, listed_warnings(report).next().is_none() && imbalance.is_none()) {
-        (true, true) => Tone::Good,
-        (true, false) => Tone::Warning,
+    let has_warnings =
+        listed_warnings(report).next().is_some() || imbalance.is_some() || describe_drained(status).is_some();
+    let tone = match (verdict.is_well, has_warnings) {
+        (true, false) => Tone::Good,
+        (true, true) => Tone::Warning,
         (false, _) => Tone::Bad,
     };
     let count = |label, count: u32, tone: Tone| {
@@ -56,7 +59,7 @@ pub fn report(context: &Context, Health { report, imbalance, .. }: &Health, may_
             (count("Leaders to move back", status.unbalanced, Tone::Neutral))
         }
         (view::panel("Brokers", view::table("Brokers", columns, rows)))
-        (render_findings(report))
+        (render_findings(context, report, may_change))
     }
 }
 
@@ -136,7 +139,7 @@ fn render_disk(details: &BrokerDetails) -> Markup {
     }
 }
 
-fn render_findings(report: &ClusterReport) -> Markup {
+fn render_findings(context: &Context, report: &ClusterReport, may_change: bool) -> Markup {
     let lines = brokers::status_lines(report);
     if lines.is_empty() && report.findings.is_empty() {
         return html! {};
@@ -150,8 +153,14 @@ fn render_findings(report: &ClusterReport) -> Markup {
                         Severity::Warning => view::badge(Tone::Warning, "warning"),
                         _ => view::badge(Tone::Bad, "act now"),
                     })
-                    p { strong { (view::text(&finding.summary)) } }
+                    p {
+                        strong { (view::text(&finding.summary)) }
+                        @if let Some((title, address)) = page_of(finding) { " · " a href=(address) { (title) } }
+                    }
                     p.muted { (view::text(&brokers::finding_detail(finding))) }
+                    @if may_change && let Some(number) = finding.event_number {
+                        (change::button(context, &DismissEvent { number }, "Dismiss"))
+                    }
                 }
             }
             @for line in &lines {

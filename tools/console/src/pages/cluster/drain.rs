@@ -57,13 +57,10 @@ impl Change for Drain {
         let (admin, broker) = (context.client.admin(), BrokerId(self.broker));
         if self.undo {
             admin.undrain_broker(broker).await?;
-            return Ok(Outcome { message: format!("Broker {broker} may lead again."), address: None });
+            return Ok(Outcome::done(format!("Broker {broker} may lead again.")));
         }
         match admin.drain_broker(broker).await? {
-            0 => Ok(Outcome {
-                message: format!("Broker {broker} no longer leads any partition."),
-                address: None,
-            }),
+            0 => Ok(Outcome::done(format!("Broker {broker} no longer leads any partition."))),
             left => Err(incomplete_drain(broker)
                 .context(&format!("broker {broker} still leads {}", counted(left.into(), "partition")))),
         }

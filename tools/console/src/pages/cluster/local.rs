@@ -95,7 +95,7 @@ impl Change for Stop {
 
     async fn apply(self, context: &Arc<Context>) -> Result<Outcome, Failure> {
         stop(context, BrokerId(self.broker)).await?;
-        Ok(Outcome { message: format!("Broker {} has stopped.", self.broker), address: None })
+        Ok(Outcome::done(format!("Broker {} has stopped.", self.broker)))
     }
 }
 
@@ -117,6 +117,6 @@ impl Change for Start {
 
     async fn apply(self, context: &Arc<Context>) -> Result<Outcome, Failure> {
         local_brokers(context)?.start(BrokerId(self.broker)).await?;
-        Ok(Outcome { message: format!("Broker {} has started.", self.broker), address: None })
+        Ok(Outcome::done(format!("Broker {} has started.", self.broker)))
     }
 }

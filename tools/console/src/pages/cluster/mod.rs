@@ -2,6 +2,7 @@
 
 mod brokers;
 mod drain;
+pub mod findings;
 mod local;
 mod moves;
 mod quota_entries;
@@ -45,6 +46,7 @@ pub fn routes() -> Routes {
         .route("/cluster/quotas/events", get(quotas::events))
         .route("/cluster/users", get(users::page))
         .merge(change::routes::<drain::Drain>())
+        .merge(change::routes::<findings::DismissEvent>())
         .merge(change::routes::<rebalance::Rebalance>())
         .merge(change::routes::<local::Stop>())
         .merge(change::routes::<local::Start>())

@@ -47,6 +47,6 @@ impl Change for DeleteGroup {
         if let Err(error) = context.client.admin().delete_group(&self.name).await {
             return Err(delete_failure(&context.client, &self.name, error).await);
         }
-        Ok(Outcome { message: format!("Deleted group {}.", self.name), address: Some("/groups".to_owned()) })
+        Ok(Outcome::done(format!("Deleted group {}.", self.name)).at("/groups".to_owned()))
     }
 }

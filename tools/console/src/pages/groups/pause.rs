@@ -91,12 +91,13 @@ pub(super) async fn wait_for_members(
             && timer.is_overdue(Step::of(pending), began.elapsed())
         {
             let wait = describe_wait(&report.description, pending, !report.pending.is_empty());
-            return Ok(Outcome { message: format!("The change has not finished: {wait}."), address: None });
+            return Ok(Outcome::warning(format!("The change has not finished: {wait}.")));
         }
         sleep(POLL_INTERVAL).await;
     }
 
-    let unfetched = find_unfetched(&context.client.admin(), group).await;
-    let message = unfetched.map_or(done, |what| format!("The offsets are written, but {what}."));
-    Ok(Outcome { message, address: None })
+    Ok(match find_unfetched(&context.client.admin(), group).await {
+        Some(what) => Outcome::warning(format!("The offsets are written, but {what}.")),
+        None => Outcome::done(done),
+    })
 }

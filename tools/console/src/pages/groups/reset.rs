@@ -4,11 +4,12 @@ use std::sync::Arc;
 
 use maud::{Markup, html};
 use quire_client::{
-    GroupDescription, LiveReset, Offset, PartitionIndex, Position, Timestamp, TopicPartition,
+    ErrorCode, GroupDescription, LiveReset, Offset, PartitionIndex, Position, Timestamp, TopicPartition,
 };
 use quire_command::failure::Failure;
 use quire_command::group::reset::{self, OffsetChange, Plan, Request, Target};
 use quire_command::group::{away, group_failure};
+use quire_command::interface::{Interface, LIVE_LABEL};
 use quire_command::output::{counted, thousands};
 use quire_command::position::PositionError;
 use quire_command::time;
@@ -89,7 +90,7 @@ pub fn render_panel(context: &Context, name: &str, topics: Markup) -> Markup {
             }
             (view::field("Topic", html! { input name="topic" list="group-topics" placeholder="all of the group" autocomplete="off"; }))
             (view::field("Partitions", html! { input name="partitions" placeholder="all, or 0, 2, 5-7" autocomplete="off"; }))
-            label.check { input type="checkbox" name="live" value="true"; "While its members run" }
+            label.check { input type="checkbox" name="live" value="true"; (LIVE_LABEL) }
             button { "Dry run" }
         }
         datalist #group-topics sse-swap="topics" { (topics) }
@@ -114,9 +115,18 @@ impl Change for ResetGroup {
         let topic = self.topic.as_deref().map(str::trim);
         let partitions: Vec<u32> = ranges::parse(&self.partitions)?.into_iter().collect();
         let listed = partitions.iter().map(u32::to_string).collect::<Vec<_>>().join(",");
+        // The members of a paused group process nothing, so the user need not confirm that they may stay.
+        let report = context.client.admin().group_report(&self.name).await;
+        self.live |= match report {
+            Ok(report) => report.pause.is_some() && !report.description.members.is_empty(),
+            Err(error) if error.code() == Some(ErrorCode::UnknownGroup) => false,
+            Err(error) => return Err(group_failure(&self.name, error)),
+        };
+
         let request = Request::new(&self.name, target)
             .only(topic.map(str::to_owned).into_iter().collect(), partitions)
-            .live(self.live);
+            .live(self.live)
+            .made_in(Interface::Console);
         let plan = reset::plan(&context.client, &request).await?;
         if plan.is_new_group {
             return Err(
@@ -215,7 +225,7 @@ impl Change for ResetGroup {
         }
         reset::commit(&context.client, &self.name, &reset.offsets, &reset.forget, self.is_partial_undo)
             .await?;
-        Ok(Outcome { message, address: None })
+        Ok(Outcome::done(message))
     }
 
     fn undo(&self) -> Option<ResetGroup> {

@@ -6,16 +6,18 @@ use std::time::Duration;
 use maud::{Markup, html};
 use quire_command::choice::ClusterChoice;
 use quire_command::cluster::brokers::{StatusLine, finding_detail, status_lines};
-use quire_command::cluster::verdict::{listed_warnings, summarize_health};
+use quire_command::cluster::verdict::{drained_brokers, listed_warnings, summarize_health};
 use quire_command::output::{counted, thousands};
 
 use super::Readings;
 use super::sentence::{predicate, rounded};
-use crate::address;
 use crate::command_line::CommandLine;
+use crate::context::Context;
 use crate::monitor::{GroupRow, Health, Reading, Traffic};
 use crate::pages::cluster::UNDER_REPLICATED_NOTE;
+use crate::pages::cluster::findings::{DismissEvent, command_of, page_of};
 use crate::view::{self, Tone};
+use crate::{address, change};
 
 /// The number of faults, of topics and of groups that are named. The rest is counted.
 const NAMED_MAX: usize = 4;
@@ -31,6 +33,8 @@ pub struct Entry {
     /// The problem, and then the remedy if one is known.
     lines: Vec<String>,
     command: CommandLine,
+    /// Set for an event, which an administrator can dismiss.
+    event_number: Option<u64>,
 }
 
 /// Returns the entries, worst first.
@@ -49,7 +53,8 @@ pub fn collect(choice: &ClusterChoice, readings: &Readings) -> Vec<Entry> {
     entries
 }
 
-pub fn render(readings: &Readings, entries: &[Entry]) -> Markup {
+pub fn render(context: &Context, readings: &Readings, entries: &[Entry]) -> Markup {
+    let may_dismiss = readings.health.value().is_some_and(|health| health.may_administer);
     let failures = readings.failures();
     let is_pending =
         matches!(readings.health, Reading::Pending) || matches!(readings.traffic, Reading::Pending);
@@ -63,6 +68,9 @@ pub fn render(readings: &Readings, entries: &[Entry]) -> Markup {
                         a href=(entry.address) { (view::text(&entry.subject)) }
                         @for (index, line) in entry.lines.iter().enumerate() { p.muted[index > 0] { (view::text(line)) } }
                         (entry.command)
+                        @if may_dismiss && let Some(number) = entry.event_number {
+                            (change::button(context, &DismissEvent { number }, "Dismiss"))
+                        }
                     }
                 }
             }
@@ -79,8 +87,14 @@ fn of_brokers(choice: &ClusterChoice, Health { report, disks, .. }: &Health) -> 
         address: "/cluster".to_owned(),
         lines,
         command: CommandLine::new(choice, "cluster status"),
+        event_number: None,
     };
-    let (verdict, mut entries) = (summarize_health(report), Vec::new());
+    let mut entries = Vec::new();
+
+    // Each finding has its own entry, which the verdict must not repeat.
+    let mut without_findings = report.clone();
+    without_findings.findings.clear();
+    let verdict = summarize_health(&without_findings);
     if !verdict.is_well {
         let mut lines = vec![verdict.text];
         let mut causes = status_lines(report).into_iter().filter_map(|line| match line {
@@ -92,10 +106,23 @@ fn of_brokers(choice: &ClusterChoice, Health { report, disks, .. }: &Health) -> 
         lines.extend((report.status.under_replicated > 0).then(|| UNDER_REPLICATED_NOTE.to_owned()));
         entries.push(entry(Tone::Bad, "Cluster".to_owned(), lines));
     }
+
     // The reporting broker is often not the one with the problem, so only the summary names a broker.
-    for finding in listed_warnings(report) {
-        let tone = if finding.needs_action { Tone::Bad } else { Tone::Warning };
-        entries.push(entry(tone, finding.summary.clone(), vec![finding_detail(finding)]));
+    entries.extend(listed_warnings(report).map(|finding| Entry {
+        tone: if finding.needs_action { Tone::Bad } else { Tone::Warning },
+        subject: finding.summary.clone(),
+        address: page_of(finding).map_or("/cluster", |(_, address)| address).to_owned(),
+        lines: vec![finding_detail(finding)],
+        command: command_of(choice, finding),
+        event_number: finding.event_number,
+    }));
+    for broker in drained_brokers(&report.status) {
+        let lines = vec![
+            "the broker is drained, so the other brokers lead its partitions".to_owned(),
+            "after its maintenance, undo the drain".to_owned(),
+        ];
+        let command = CommandLine::new(choice, "cluster drain").argument(broker).flag("--undo", true);
+        entries.push(Entry { command, ..entry(Tone::Warning, format!("Broker {broker}"), lines) });
     }
     for disk in disks {
         let Some(left) = disk.full_in.filter(|left| *left < DISK_WARNING_TIME) else { continue };
@@ -120,6 +147,7 @@ fn of_topics(choice: &ClusterChoice, traffic: &Traffic) -> Vec<Entry> {
             counted(topic.partitions, "partition")
         )],
         command: CommandLine::new(choice, "topic describe").argument(&topic.name),
+        event_number: None,
     });
     let rest = (topics.len() > NAMED_MAX).then(|| Entry {
         tone: Tone::Bad,
@@ -127,6 +155,7 @@ fn of_topics(choice: &ClusterChoice, traffic: &Traffic) -> Vec<Entry> {
         address: "/topics?sort=-health".to_owned(),
         lines: Vec::new(),
         command: CommandLine::new(choice, "topic list"),
+        event_number: None,
     });
     named.chain(rest).collect()
 }
@@ -139,6 +168,7 @@ fn of_replicas(choice: &ClusterChoice, traffic: &Traffic) -> Option<Entry> {
         address: "/topics?sort=-health".to_owned(),
         lines: vec![format!("under-replicated: {}", counted(partitions, "partition"))],
         command: CommandLine::new(choice, "topic list"),
+        event_number: None,
     })
 }
 
@@ -150,11 +180,16 @@ fn of_groups(choice: &ClusterChoice, traffic: &Traffic) -> Vec<Entry> {
         tone: tone(group),
         subject: format!("Group {}", group.name),
         address: address::group(&group.name),
-        lines: match &group.finding {
-            Some(finding) => vec![finding.what.clone(), finding.todo.clone()],
-            None => vec![format!("the group {}", predicate(group))],
+        lines: match (&group.finding, &group.paused_by) {
+            (Some(finding), _) => vec![finding.what.clone(), finding.todo.clone()],
+            (None, Some(user)) => vec![
+                format!("the group was paused by {user}, and its members get no records"),
+                "resume it on its page".to_owned(),
+            ],
+            (None, None) => vec![format!("the group {}", predicate(group))],
         },
         command: CommandLine::new(choice, "group explain").argument(&group.name),
+        event_number: None,
     });
     let list = |tone, subject, lines| Entry {
         tone,
@@ -162,6 +197,7 @@ fn of_groups(choice: &ClusterChoice, traffic: &Traffic) -> Vec<Entry> {
         address: "/groups?sort=-behind".to_owned(),
         lines,
         command: CommandLine::new(choice, "group list"),
+        event_number: None,
     };
     let worst_of_rest = groups.iter().skip(NAMED_MAX).map(tone).max();
     let rest = worst_of_rest
@@ -187,6 +223,7 @@ fn of_dead_letters(choice: &ClusterChoice, traffic: &Traffic) -> Vec<Entry> {
             .argument(&letters.topic)
             .flag("--to-origin", true)
             .flag("--dry-run", true),
+        event_number: None,
     });
     let rest = (topics.len() > NAMED_MAX).then(|| Entry {
         tone: Tone::Warning,
@@ -194,6 +231,7 @@ fn of_dead_letters(choice: &ClusterChoice, traffic: &Traffic) -> Vec<Entry> {
         address: address::send_back(&topics[NAMED_MAX].topic),
         lines: Vec::new(),
         command: CommandLine::new(choice, "topic list"),
+        event_number: None,
     });
     named.chain(rest).collect()
 }
@@ -202,7 +240,7 @@ fn of_dead_letters(choice: &ClusterChoice, traffic: &Traffic) -> Vec<Entry> {
 mod tests {
     use std::sync::Arc;
 
-    use quire_client::BrokerState;
+    use quire_client::{BrokerId, BrokerState, Finding};
 
     use super::super::fixtures::{brokers, group, stuck, traffic};
     use super::*;
@@ -226,6 +264,16 @@ mod tests {
             subjects(brokers(&[]), traffic(groups, Vec::new())).remove(0)
         };
         assert_eq!([first(1), first(0)], ["bad: Group e", "bad: 1 more group"]);
+    }
+
+    #[test]
+    fn a_finding_has_one_entry_that_leads_to_its_page() {
+        let finding =
+            Finding::of_client(BrokerId(1), "transaction-hanging", "it hangs".into(), String::new());
+        let health = changed(brokers(&[]), |it| it.report.findings.push(finding));
+        let entries = collect(&ClusterChoice::default(), &Readings { health, traffic: Reading::Pending });
+        let links = Vec::from_iter(entries.iter().map(|entry| (&*entry.subject, &*entry.address)));
+        assert_eq!(links, [("it hangs", "/transactions")]);
     }
 
     #[test]

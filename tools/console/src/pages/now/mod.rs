@@ -129,7 +129,7 @@ fn regions(context: &Context, readings: &Readings, may_create: bool) -> [(&'stat
                 may_create,
             ),
         ),
-        ("attention", attention::render(readings, &findings)),
+        ("attention", attention::render(context, readings, &findings)),
         ("disks", figures::render_disks(readings)),
         (
             "mirrors",

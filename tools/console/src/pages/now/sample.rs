@@ -35,10 +35,7 @@ impl Change for LoadSample {
 
     async fn apply(self, context: &Arc<Context>) -> Result<Outcome, Failure> {
         let records = quire_command::output::thousands(sample::load(&context.client).await?);
-        Ok(Outcome {
-            message: format!("Loaded {records} departures into {TOPIC}."),
-            address: Some(address::topic(TOPIC)),
-        })
+        Ok(Outcome::done(format!("Loaded {records} departures into {TOPIC}.")).at(address::topic(TOPIC)))
     }
 }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use maud::{Markup, html};
 use quire_client::ClusterReport;
-use quire_command::cluster::verdict::{listed_warnings, summarize_health};
+use quire_command::cluster::verdict::{describe_drained, listed_warnings, summarize_health};
 use quire_command::output::{counted, thousands};
 
 use super::Readings;
@@ -67,8 +67,9 @@ fn about_brokers(report: &ClusterReport) -> String {
         2 => "both brokers are well".to_owned(),
         brokers => format!("all {brokers} brokers are well"),
     });
-    match Vec::from_iter(listed_warnings(report)).as_slice() {
-        [warning] if verdict.is_well => format!("{state}, but {}", warning.summary),
+    let warnings = listed_warnings(report).map(|finding| finding.summary.clone());
+    match Vec::from_iter(warnings.chain(describe_drained(&report.status))).as_slice() {
+        [warning] if verdict.is_well => format!("{state}, but {warning}"),
         // Several warnings would fill lines. The findings list them.
         warnings @ [_, _, ..] if verdict.is_well => {
             format!("{state}, apart from {} warnings", warnings.len())
@@ -112,13 +113,15 @@ fn about_dead_letters(traffic: &Traffic) -> Option<Clause<'_>> {
     (count > 0).then(|| (None, format!("{} {verb} outstanding", counted(count, "dead letter"))))
 }
 
-/// Describes a group that is behind or has a finding. The words follow its name.
+/// Describes a group that is paused, is behind or has a finding. The words follow its name.
 pub fn predicate(group: &GroupRow) -> String {
+    let is_paused = group.paused_by.is_some();
     let Some(behind) = group.behind.filter(|_| group.is_behind()) else {
-        return "needs attention".to_owned();
+        return if is_paused { "is paused" } else { "needs attention" }.to_owned();
     };
     let behind = format!("is {} behind", rounded(behind));
     match group.trend {
+        _ if is_paused => format!("{behind} and paused"),
         _ if group.members == 0 => format!("{behind} and has no members"),
         Some(trend @ (Trend::Rising | Trend::Falling)) => format!("{behind} and {}", trend.phrase()),
         _ => behind,

@@ -8,6 +8,7 @@ use maud::{Markup, html};
 use quire_client::acl::{Operation, ResourceType};
 use quire_client::{Client, Position, Replay, Timestamp};
 use quire_command::failure::Failure;
+use quire_command::interface::Interface;
 use quire_command::offset_list::OffsetList;
 use quire_command::output::{counted, thousands};
 use quire_command::replay::copied::CopiedRecords;
@@ -32,6 +33,7 @@ const SEARCHED_RECORDS_MIN: u64 = 100_000;
 pub const DRY_RUN_TIMEOUT: Duration = Duration::from_secs(30);
 /// A timestamp that is less far ahead counts as the present: records keep arriving during a lookup, and clocks differ.
 const CLOCK_SKEW_MS: i64 = 5000;
+const REPEAT_LABEL: &str = "Also records that were copied before";
 
 #[derive(Serialize, Deserialize)]
 pub struct IntoTopic {
@@ -67,7 +69,7 @@ pub fn into_topic_panel(context: &Context, selection: &Selection) -> Markup {
                 @for partitioner in CopyPartitioner::value_variants() { option { (partitioner.name()) } }
             } }))
             (Pace::FLAT_OUT.fields())
-            label.check { input type="checkbox" name="repeat" value="true"; "Also records that were copied before" }
+            label.check { input type="checkbox" name="repeat" value="true"; (REPEAT_LABEL) }
             button { "Replay into it…" }
         }
     };
@@ -89,7 +91,8 @@ impl IntoTopic {
         let chosen = Some(self.partitioner.as_str()).filter(|name| !name.is_empty());
         let chosen =
             chosen.map(|name| CopyPartitioner::from_str(name, true)).transpose().map_err(Failure::usage)?;
-        Copy::start(client, &self.into).await?.partitioned(client, &self.topic, chosen).await
+        let copy = Copy::start(client, &self.into).await?.made_in(Interface::Console);
+        copy.partitioned(client, &self.topic, chosen).await
     }
 
     /// Returns the offsets from which a search of the destination has room for a whole earlier run of `records` records.
@@ -107,7 +110,8 @@ impl IntoTopic {
             return Ok(CopiedRecords::at_end(client, &self.into).await);
         }
         let since = self.searched_from.parse().map_err(Failure::usage)?;
-        CopiedRecords::find(client, &self.into, &since, &self.topic).await
+        let found = CopiedRecords::find(client, &self.into, &since, &self.topic).await;
+        found.map_err(|failure| failure.replace_hints(format!("preview it again, or tick “{REPEAT_LABEL}”")))
     }
 }
 

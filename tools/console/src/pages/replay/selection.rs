@@ -89,7 +89,10 @@ impl Query {
         let speed = match self.speed.as_str() {
             "" => SPEED_DEFAULT,
             FLAT_OUT => Speed::FlatOut,
-            factor => Speed::Times(parse_speed(factor).map_err(|why| Failure::usage(why).context("speed"))?),
+            factor => Speed::Times(
+                parse_speed(factor)
+                    .map_err(|_| Failure::usage("speed: write a number above 0, such as 10 or 0.5"))?,
+            ),
         };
         Ok(Pace { speed, skips_silences: self.skip == Some(true) })
     }

@@ -8,6 +8,7 @@ use maud::{Markup, html};
 use quire_client::{Client, ConsumeError, Replay, Speed};
 use quire_command::failure::Failure;
 use quire_command::group::outstanding::OutstandingLetters;
+use quire_command::interface::{Interface, OVERWRITE_KEYS_LABEL};
 use quire_command::offset_list::OffsetList;
 use quire_command::output::{counted, thousands};
 use quire_command::replay::progress::SendProgress;
@@ -73,7 +74,7 @@ pub fn panel(context: &Context, topic: &str, letters: Option<&OutstandingLetters
         (super::hidden_fields(&[("topic", topic)]))
         .toolbar {
             button { "Send back…" }
-            label.check { input type="checkbox" name="overwrite_keys" value="true"; "Also to compacted and key-indexed topics" }
+            label.check { input type="checkbox" name="overwrite_keys" value="true"; (OVERWRITE_KEYS_LABEL) }
         }
     };
     let content = html! {
@@ -103,7 +104,8 @@ impl Change for ToOrigin {
 
         let outstanding = progress.outstanding();
         let mut sender =
-            OriginSender::new(&context.client, progress, Action::Send, true, self.overwrite_keys);
+            OriginSender::new(&context.client, progress, Action::Send, true, self.overwrite_keys)
+                .made_in(Interface::Console);
         let dry_run = async {
             while let Some(record) = replay.next().await {
                 if !matches!(record, Err(ConsumeError::UnreadableBatch { .. })) {
@@ -149,7 +151,8 @@ impl Change for ToOrigin {
         let replay = open(&context.client, &self.topic, &progress, until).await?;
         progress.begin(replay.ranges()).await?;
 
-        let sender = OriginSender::new(&context.client, progress, Action::Send, false, self.overwrite_keys);
+        let sender = OriginSender::new(&context.client, progress, Action::Send, false, self.overwrite_keys)
+            .made_in(Interface::Console);
         let rest = command(context, &self.topic).flag("--overwrite-keys", self.overwrite_keys);
         let title = format!("Send the dead letters of {} back", self.topic);
         context.jobs.start(Section::Replay, title, move |job| async move {

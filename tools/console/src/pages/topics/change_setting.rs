@@ -112,6 +112,6 @@ impl Change for ChangeSetting {
             }
             None => format!("{} is no longer set.", self.key),
         };
-        Ok(Outcome { message, address: Some(address(&self.topic)) })
+        Ok(Outcome::done(message).at(address(&self.topic)))
     }
 }

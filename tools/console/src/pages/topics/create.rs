@@ -158,9 +158,6 @@ impl Change for CreateTopic {
 
     async fn apply(self, context: &Arc<Context>) -> Result<Outcome, Failure> {
         let topic = context.client.admin().create_topic(self.request()?).await?;
-        Ok(Outcome {
-            message: format!("Created topic {}.", topic.name),
-            address: Some(address::topic(&topic.name)),
-        })
+        Ok(Outcome::done(format!("Created topic {}.", topic.name)).at(address::topic(&topic.name)))
     }
 }

@@ -75,6 +75,6 @@ impl Change for DeleteTopic {
         lookup::describe_same(context, &self.topic, &self.topic_id).await?;
         let deleted = context.client.admin().delete_topic(&self.topic).await;
         deleted.map_err(|error| connect::existing_topic_failure(&self.topic, error))?;
-        Ok(Outcome { message: format!("Deleted topic {}.", self.topic), address: Some("/topics".to_owned()) })
+        Ok(Outcome::done(format!("Deleted topic {}.", self.topic)).at("/topics".to_owned()))
     }
 }

@@ -221,14 +221,12 @@ impl Change for ProduceRecord {
         // `sent` has the result of the only record.
         drop(producer.close().await);
         let sent = sent.map_err(|error| Failure::from(error).context("the record was not acknowledged"))?;
-        Ok(Outcome {
-            message: format!(
-                "Produced offset {} of partition {}.",
-                output::thousands(sent.offset.0),
-                sent.partition
-            ),
-            address: Some(address::record(&self.topic, sent.partition.0, sent.offset.0)),
-        })
+        Ok(Outcome::done(format!(
+            "Produced offset {} of partition {}.",
+            output::thousands(sent.offset.0),
+            sent.partition
+        ))
+        .at(address::record(&self.topic, sent.partition.0, sent.offset.0)))
     }
 }
 

@@ -42,9 +42,10 @@ impl Change for PurgeTopic {
     async fn apply(self, context: &Arc<Context>) -> Result<Outcome, Failure> {
         let topic = find_deleted(context, &self.topic_id).await?;
         let remains = remains::purge(&context.client.admin(), &self.topic_id).await?;
-        Ok(Outcome {
-            message: format!("Purged the deleted topic {}. Note that {}.", topic.name, remains.join("; ")),
-            address: None,
-        })
+        Ok(Outcome::done(format!(
+            "Purged the deleted topic {}. Note that {}.",
+            topic.name,
+            remains.join("; ")
+        )))
     }
 }

@@ -102,14 +102,12 @@ impl Change for AddPartitions {
         let alteration = TopicAlteration::new(&self.topic).partitions(self.partitions);
         let altered = context.client.admin().alter_topic(alteration).await;
         let altered = altered.map_err(|error| connect::existing_topic_failure(&self.topic, error))?;
-        Ok(Outcome {
-            message: format!(
-                "{} has {} now.",
-                self.topic,
-                counted(altered.partitions.len() as u64, "partition")
-            ),
-            address: Some(format!("{}/partitions", address::topic(&self.topic))),
-        })
+        Ok(Outcome::done(format!(
+            "{} has {} now.",
+            self.topic,
+            counted(altered.partitions.len() as u64, "partition")
+        ))
+        .at(format!("{}/partitions", address::topic(&self.topic))))
     }
 }
 

@@ -122,9 +122,11 @@ impl Change for TrimTopic {
         lookup::describe_same(context, &self.topic, &self.topic_id).await?;
         let trimmed = context.client.admin().trim_topic(&self.topic, before).await;
         let trimmed = trimmed.map_err(|error| connect::existing_topic_failure(&self.topic, error))?;
-        Ok(Outcome {
-            message: format!("Trimmed {} of {}.", counted(trimmed.len() as u64, "partition"), self.topic),
-            address: Some(format!("{}/partitions", address::topic(&self.topic))),
-        })
+        Ok(Outcome::done(format!(
+            "Trimmed {} of {}.",
+            counted(trimmed.len() as u64, "partition"),
+            self.topic
+        ))
+        .at(format!("{}/partitions", address::topic(&self.topic))))
     }
 }

@@ -218,6 +218,7 @@ impl Change for UndeleteTopic {
         // This page shows the replay of the newer topic.
         let has_newcomer = undeleted.is_some_and(|undeleted| undeleted.set_aside.is_some());
         let address = if has_newcomer { PATH.to_owned() } else { address::topic(&topic.name) };
-        Ok(Outcome { message: sentences.join("; ") + ".", address: Some(address) })
+        let message = sentences.join("; ") + ".";
+        Ok(if sentences.len() == 1 { Outcome::done(message) } else { Outcome::warning(message) }.at(address))
     }
 }

@@ -73,10 +73,7 @@ impl Change for AbortTransaction {
             .abort_transaction(&self.id)
             .await
             .map_err(|error| id_failure("abort", &self.id, error))?;
-        Ok(Outcome {
-            message: format!("Aborted the transaction of {}, and fenced its producer.", self.id),
-            address: None,
-        })
+        Ok(Outcome::done(format!("Aborted the transaction of {}, and fenced its producer.", self.id)))
     }
 }
 
@@ -143,7 +140,7 @@ impl Change for AbortInPartition {
     async fn apply(self, context: &Arc<Context>) -> Result<Outcome, Failure> {
         let checked = self.check(context).await?;
         self.request().apply(&context.client, &checked).await?;
-        Ok(Outcome { message: format!("Aborted {}.", self.describe()), address: None })
+        Ok(Outcome::done(format!("Aborted {}.", self.describe())))
     }
 }
 
