@@ -118,7 +118,7 @@ fn of_brokers(choice: &ClusterChoice, Health { report, disks, .. }: &Health) -> 
     }));
     for broker in drained_brokers(&report.status) {
         let lines = vec![
-            "the broker is drained, so the other brokers lead its partitions".to_owned(),
+            "the broker is drained, so it leads only where no other replica can".to_owned(),
             "after its maintenance, undo the drain".to_owned(),
         ];
         let command = CommandLine::new(choice, "cluster drain").argument(broker).flag("--undo", true);
