@@ -230,7 +230,7 @@ fn new_group_has_lag_and_shift_needs_committed_offsets() {
 
     let refused = home.expect_failure(&["group", "reset", "nobody", "--shift", "10", "--topic", "t"], 1);
     assert!(
-        refused.contains("\"nobody\" has committed nothing in t") && refused.contains("use --to"),
+        refused.contains("\"nobody\" has committed nothing in t") && refused.contains("--to beginning"),
         "{refused}"
     );
     home.wait_for_coordinators("group");
