@@ -33,8 +33,8 @@ const RESPONSE_TIME_MAX: Duration = Duration::from_secs(3);
 /// A survey for which no request has arrived for this long is discarded, because a failing disk loses more records as time passes.
 const SURVEY_IDLE_MAX: Duration = Duration::from_secs(5);
 const AUTO_ELECTION_INTERVAL: Duration = Duration::from_millis(500);
-/// An automatic election among suspect or returning replicas waits this long for replicas that cannot be read. After a restart of the whole cluster, the
-/// broker with the most records may be the last to start.
+/// An automatic election among suspect or returning replicas waits this long for replicas that cannot be read. After a restart of the
+/// whole cluster, the broker with the most records may be the last to start.
 const OFFLINE_REPLICA_WAIT: Duration = Duration::from_secs(30);
 
 /// The result of asking one replica's broker.

@@ -14,7 +14,7 @@ use crate::handlers::context::Context;
 use crate::handlers::{describe, resources};
 
 const INTERVAL: Duration = Duration::from_secs(1);
-/// Soft-deleted topics leave a tenth of the disk free, or this much of a large one.
+/// Soft-deleted topics leave a tenth of the disk free, or this much of a large one. `quire bench` leaves as much.
 const FREE_BYTES_WANTED_MAX: u64 = 10 << 30;
 
 /// Runs until the broker stops.

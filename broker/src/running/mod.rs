@@ -22,8 +22,8 @@ mod outages;
 pub(crate) mod shard_tests;
 mod stalled_replicas;
 mod thread_delay;
-mod unreadable_logs;
 mod thread_pings;
+mod unreadable_logs;
 
 use std::fmt;
 use std::net::SocketAddr;

@@ -153,7 +153,7 @@ pub struct LoadArgs {
     /// A Kafka client's properties file, for its TLS and SASL settings
     #[arg(long, value_name = "FILE", requires = "kafka", value_parser = path_parser(), help_heading = "Broker")]
     pub(super) command_config: Option<PathBuf>,
-    /// The most that a repetition writes to one broker [default: half of what the fullest disk has until it is 90% full;
+    /// The most that a repetition writes to one broker [default: half of the spare space of the fullest disk;
     /// 1GiB if the user may not see the disks]
     #[arg(long, value_name = "SIZE", value_parser = parse_bytes, help_heading = "Broker")]
     store_max: Option<u64>,

@@ -5,6 +5,8 @@ use quire_command::output;
 
 /// The limit if the brokers do not report their free space (bytes).
 const UNKNOWN_SPACE_BYTES: u64 = 1024 * 1024 * 1024;
+/// A broker erases deleted topics to keep a tenth of its disk free, or this much of a large one (bytes).
+const KEPT_FREE_BYTES_MAX: u64 = 10 * 1024 * 1024 * 1024;
 /// A repetition that may write less than this would measure nothing (bytes).
 const BYTES_MIN: u64 = 1024 * 1024;
 /// What a broker stores for a record beyond its key and value, if the record has a batch of its own (bytes).
@@ -19,17 +21,20 @@ pub struct DiskSpace {
     pub free_bytes: u64,
 }
 
-/// Returns how many bytes a repetition may write: half of what the fullest disk has until it is 90 % full, where a broker begins to
-/// warn. `copies` is the number of replicas on one disk.
+/// Returns how many bytes a repetition may write: half of the spare space of the fullest disk. `copies` is the number of replicas on
+/// one disk.
 ///
 /// # Errors
 /// If that is too little for a measurement.
 pub fn bytes_allowed(disks: Option<&[DiskSpace]>, copies: u32) -> Result<u64, Failure> {
-    let spare =
-        disks.into_iter().flatten().map(|disk| disk.free_bytes.saturating_sub(disk.size_bytes / 10)).min();
+    let spare = disks
+        .into_iter()
+        .flatten()
+        .map(|disk| disk.free_bytes.saturating_sub(KEPT_FREE_BYTES_MAX.min(disk.size_bytes / 10)))
+        .min();
     let allowed = spare.map_or(UNKNOWN_SPACE_BYTES, |spare| spare / 2 / u64::from(copies));
     if allowed < BYTES_MIN {
-        return Err(Failure::failed("a broker's disk is about 90% full, so the benchmark writes nothing")
+        return Err(Failure::failed("a broker's disk is nearly full, so the benchmark writes nothing")
             .hint("free some space, or allow an amount with --store-max SIZE"));
     }
     Ok(allowed)
@@ -63,6 +68,8 @@ mod tests {
         assert_eq!(bytes_allowed(Some(&[disk(22)]), 3), Ok(2 * GB));
         assert_eq!(bytes_allowed(None, 1), Ok(UNKNOWN_SPACE_BYTES));
         assert!(bytes_allowed(Some(&[disk(90), disk(10)]), 1).is_err());
+        let large = DiskSpace { size_bytes: 1000 * GB, free_bytes: KEPT_FREE_BYTES_MAX + 2 * GB };
+        assert_eq!(bytes_allowed(Some(&[large]), 1), Ok(GB));
     }
 
     #[test]

@@ -34,7 +34,12 @@ pub fn limited_latency(run: &Run) -> Option<&Latency> {
 /// Returns whether a load generator that has used so many cores may have been the limit. Each of its clients can use about one core.
 pub fn is_client_limit(cores: f64, settings: &Settings, machine: &Machine) -> bool {
     let clients = u64::from(settings.producers) + u64::from(settings.consumers) * settings.readers();
-    cores >= BUSY_SHARE * clients.min(machine.cores.into()) as f64
+    cores >= BUSY_SHARE * clients.min(usable_cores(machine).into()) as f64
+}
+
+/// A command has a network thread for every second core.
+fn usable_cores(machine: &Machine) -> u32 {
+    machine.cores.div_ceil(2)
 }
 
 /// Returns why the benchmark has failed; nothing if it has passed.
@@ -99,9 +104,9 @@ fn describe_limit(search: &Search, machine: &Machine) -> Option<String> {
     let beyond =
         search.steps.iter().find(|step| Some(step.rate) > search.highest_rate).or(search.steps.last())?;
     let used = format!(
-        "the benchmark used {:.1} of its {}",
+        "the benchmark used {:.1} of the {} that it can use",
         beyond.client_cores,
-        counted(machine.cores.into(), "core")
+        counted(usable_cores(machine).into(), "core")
     );
     match (search.is_client_limit, machine.is_shared) {
         (true, _) => Some(format!(
