@@ -191,7 +191,7 @@ async fn broker_failures_fire_alerts() -> Result<()> {
     let rules = fs::read_to_string(shipped_file("rules.yml"))?;
     let words = rules.split(|c: char| !c.is_alphanumeric() && !"_:".contains(c));
     // This cluster has no mirrors, archive or share groups. The test of the manual's metrics has them.
-    let absent = ["quire_mirror_", "quire_archive_", "quire_share_"];
+    let absent = ["quire_mirror_", "quire_archive_", "quire_share_", "quire_dead_letters_"];
     let words = words.filter(|word| !absent.iter().any(|prefix| word.starts_with(prefix)));
     operator.run("group pause billing --yes").await?;
     // Only a restore or a loss of records gives this metric a series. The test of the manual's metrics causes one.

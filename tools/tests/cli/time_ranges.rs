@@ -140,7 +140,7 @@ impl Rig {
         let settings = match log {
             Log::Plain | Log::Trimmed | Log::Transactional => "",
             Log::Compacted => {
-                " -c segment.bytes=65536 -c cleanup.policy=compact -c min.cleanable.dirty.ratio=0"
+                " -c segment.bytes=65536 -c cleanup.policy=compact -c min.cleanable.dirty.ratio=0 -c archive.interval.ms=100"
             }
             Log::Archived => {
                 " -c segment.bytes=65536 -c archive.interval.ms=100 -c local.retention.bytes=200000"
