@@ -240,6 +240,8 @@ pub const TCP_UNSENT_BYTES_MAX: u32 = 512 * 1024;
 pub const CONGESTION_WINDOW_INITIAL_BYTES: u64 = 1024 * 1024;
 /// Round-trip time assumed before the first measurement; a lost handshake packet costs three of these.
 pub const RTT_INITIAL: Duration = Duration::from_millis(50);
+/// Longest wait for a name lookup. The system's resolver waits 5 s for each name server that is down, and tries up to three.
+pub const NAME_LOOKUP_TIME_MAX: Duration = Duration::from_secs(15);
 /// A connection that receives nothing for this long is closed.
 pub const IDLE_TIME_MAX: Duration = Duration::from_secs(30);
 /// A Kafka or HTTP connection is closed if its peer acknowledges nothing for this long.
@@ -252,7 +254,7 @@ pub const CLIENT_IDLE_TIME_MAX: Duration = Duration::from_secs(10);
 /// How long a closing client waits for its connections to drain.
 pub const CLIENT_CLOSE_TIME_MAX: Duration = Duration::from_millis(100);
 
-/// Default broker-wide memory for frames received from leaders and not yet appended, beyond each partition's smallest credit (bytes).
+/// Default broker-wide memory for frames received from leaders and not yet appended (bytes).
 pub const REPLICA_MEMORY_BYTES: usize = 128 * 1024 * 1024;
 /// Smallest credit that a follower grants for one partition (bytes).
 pub const FETCH_CREDIT_BYTES_MIN: usize = 64 * 1024;
@@ -402,7 +404,7 @@ pub const AUDIT_RETENTION_DEFAULT: Duration = Duration::from_secs(90 * 24 * 3600
 pub const AUDIT_RETENTION_MIN: Duration = Duration::from_secs(7 * 24 * 3600);
 /// A user's last-seen time is recorded at most this often.
 pub const USER_SEEN_INTERVAL: Duration = Duration::from_secs(3600);
-/// Warnings start this long before a certificate expires.
+/// Warnings start at most this long before a certificate expires.
 pub const CERTIFICATE_WARNING_TIME: Duration = Duration::from_secs(30 * 24 * 3600);
 /// Most join tokens that a cluster stores, including used ones until they expire.
 pub const TOKENS_MAX: usize = 1024;

@@ -27,6 +27,7 @@ use crate::handlers::context::Context;
 use crate::handlers::status::{self, BrokerCounts, Status};
 use crate::handlers::{cluster, findings, join};
 use crate::health_checks::Severity;
+use crate::tls::expiry::CertificateRole;
 
 /// The maximum number of suspect replicas listed in one response. The total count is always reported.
 const SUSPECTS_LISTED_MAX: usize = 100;
@@ -230,14 +231,18 @@ pub(super) async fn reassign(caller: &Caller, request: ReassignRequest) -> Resul
 }
 
 fn broker_details(context: &Context, disk: DiskSpace) -> control::BrokerDetails {
-    let expiry = context.features.certificates.expiry();
+    let expiries = context.features.certificates.expiries();
+    let chain = [CertificateRole::Broker, CertificateRole::Issuer].into_iter();
     control::BrokerDetails {
         version: env!("CARGO_PKG_VERSION").to_owned(),
         disk_size_bytes: disk.size_bytes,
         disk_free_bytes: disk.free_bytes,
         wall_clock: context.clock.now().wall.0,
-        certificate_expires_at: expiry.broker.map_or(0, |end| end.0),
-        authority_expires_at: expiry.authority.map_or(0, |end| end.0),
+        certificate_expires_at: chain
+            .filter_map(|role| expiries.expires_at(role))
+            .min()
+            .map_or(0, |end| end.0),
+        authority_expires_at: expiries.expires_at(CertificateRole::Authority).map_or(0, |end| end.0),
         uptime_ms: Some(context.features.status.started_at.elapsed().as_millis() as u64),
         returns_leaders: context.settings.cluster.leader_return.is_some(),
     }
