@@ -1,4 +1,4 @@
-//! Notices that a thread has stalled without which the broker cannot serve.
+//! Detects a stalled control or shard thread.
 //!
 //! `/healthz` and systemd's watchdog both report the stall. Stalled network threads need no check, because both run on those threads.
 

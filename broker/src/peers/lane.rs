@@ -70,7 +70,13 @@ impl Lane {
 
     pub(super) fn client_config(self, peer: SocketAddr, tls: Arc<QuicClientConfig>) -> ClientConfig {
         let mut config = ClientConfig::new(tls);
-        config.transport_config(Arc::new(self.transport_config(peer, 0)));
+        let mut transport = self.transport_config(peer, 0);
+        if self == Lane::Data {
+            // Replicate streams that wait for memory must not use up the window, because the stream that has the memory may need it.
+            let window_bytes = u64::from(self.streams_max()) * u64::from(limits::STREAM_WINDOW_BYTES);
+            transport.receive_window(VarInt::from_u64(window_bytes).expect("it is far below 2^62"));
+        }
+        config.transport_config(Arc::new(transport));
         config.initial_dst_cid_provider(Arc::new(move || self.connection_id()));
         config
     }

@@ -1,8 +1,8 @@
 //! The memory for frames that have arrived from leaders and are not appended yet.
 //!
 //! Credit alone does not bound it, because a leader sends a whole batch for any credit, in every partition at once. So a stream takes
-//! memory before it reads frames. While it waits, QUIC's flow control stops the leader. No append waits for a stream, so the memory
-//! always returns.
+//! memory before it reads frames. While it waits, QUIC's flow control stops the leader. The memory always returns, because no append
+//! waits for a stream, and no stream can use up another's window (`peers/lane.rs`).
 
 use std::sync::Arc;
 

@@ -45,7 +45,7 @@ impl OpenSegments {
         let number = entries.next_number;
         entries.next_number += 1;
         entries.segments.insert(number, Arc::downgrade(segment));
-        // The descriptor is stored under the lock, because another thread could not close it before.
+        // The descriptor is stored under the lock, so that an eviction by another thread finds it.
         let replaced = keep(Entry { set: self.clone(), number });
         let oldest =
             if entries.segments.len() > entries.capacity { entries.segments.pop_first() } else { None };

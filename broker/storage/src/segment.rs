@@ -402,7 +402,7 @@ impl Segment {
         self.file.store(Some(Arc::new(OpenFile { file: Arc::clone(file), entry: None })));
     }
 
-    /// Keeps a descriptor for readers, until `set` needs its place. Does nothing if the segment has another descriptor.
+    /// Keeps a descriptor for readers, until `set` evicts it. Does nothing if the segment has another descriptor.
     pub(crate) fn keep_file(self: &Arc<Self>, file: Arc<dyn DiskFile>, set: &OpenSegments) {
         let current = self.file.load_full();
         if current.as_ref().is_some_and(|open| open.entry.is_some() || !Arc::ptr_eq(&open.file, &file)) {

@@ -153,8 +153,8 @@ pub struct LoadArgs {
     /// A Kafka client's properties file, for its TLS and SASL settings
     #[arg(long, value_name = "FILE", requires = "kafka", value_parser = path_parser(), help_heading = "Broker")]
     pub(super) command_config: Option<PathBuf>,
-    /// The most that a repetition writes to one broker [default: half of the spare space of the fullest disk;
-    /// 1GiB if the user may not see the disks]
+    /// The most that a repetition writes to one broker [default: half of the spare space of the fullest disk, divided by the replicas;
+    /// 2GiB if the user may not see the disks]
     #[arg(long, value_name = "SIZE", value_parser = parse_bytes, help_heading = "Broker")]
     store_max: Option<u64>,
     /// A running broker's admin address, for its processor time, memory and disk load: http://HOST:9644; repeat it for each

@@ -35,14 +35,14 @@ pub struct Report {
     pub search: Option<Search>,
 }
 
-/// The search for the highest rate that keeps a limit on the p99.
+/// The search for the highest rate that meets a limit on the p99.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Search {
     /// Records per second without a schedule, where the search starts.
     pub flat_out_rate: f64,
-    /// The highest rate that kept the limit, to within a tenth; `None` if none did.
+    /// The highest rate that met the limit, to within a tenth; `None` if none did.
     pub highest_rate: Option<f64>,
-    /// Whether [`Settings::rate`] kept the limit, if a rate was given.
+    /// Whether [`Settings::rate`] met the limit, if a rate was given.
     pub is_carried: Option<bool>,
     /// The highest rate divided by [`Settings::rate`].
     pub headroom: Option<f64>,
@@ -63,8 +63,10 @@ pub struct Step {
     pub p99_us: Option<f64>,
     /// The cores that the load generator used.
     pub client_cores: f64,
+    /// Whether the limit on the bytes ended a repetition too early to judge this rate.
+    pub is_cut_short: bool,
     /// Whether most repetitions carried the rate within the limit.
-    pub is_kept: bool,
+    pub meets_limit: bool,
 }
 
 /// The brokers behind `--kafka`.
@@ -251,6 +253,9 @@ pub struct Run {
     /// Records that were still on their way when the repetition had to end. Their latencies count up to that moment.
     #[serde(default)]
     pub unfinished: u64,
+    /// Whether a producer got no acknowledgement while it waited for those records.
+    #[serde(default)]
+    pub is_stalled: bool,
     /// Whether the load ended early, because it had written as much as it may.
     #[serde(default)]
     pub is_cut_short: bool,

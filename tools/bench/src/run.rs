@@ -99,6 +99,7 @@ impl Bench<'_> {
         let mut run = self.build_run_report(measured.samples, measured.seconds, measured.failed);
         run.backlog_drained_seconds = measured.drained_seconds;
         run.unfinished = measured.unfinished;
+        run.is_stalled = prepared.producers.iter().any(|producer| producer.outcomes().is_stalled);
         run.is_cut_short = measured.is_cut_short;
         run.throttled_by = self.throttling_quota().await;
         if self.plan.settings.verify {
@@ -488,6 +489,7 @@ impl Bench<'_> {
             syncs_per_batch: for_each(batches),
             failed,
             unfinished: 0,
+            is_stalled: false,
             is_cut_short: false,
             throttled_by: None,
             verification: None,

@@ -98,6 +98,7 @@ pub fn run(rate: f64) -> Run {
         backlog_drained_seconds: None,
         failed: 0,
         unfinished: 0,
+        is_stalled: false,
         is_cut_short: false,
         throttled_by: None,
         verification: Some(Verification { records: 1, is_clean: true, ..Verification::default() }),

@@ -1,7 +1,7 @@
-//! Searches the highest rate that keeps a limit on the p99, by bisection.
+//! Searches the highest rate that meets a limit on the p99, by bisection.
 //!
 //! The load first runs without a schedule. That gives an upper bound, and warms up a JVM, which would otherwise fail the first rates.
-//! The search halves that rate until the limit is kept, and then narrows the gap between a rate that keeps it and one that does not.
+//! The search halves that rate until the limit is met, and then narrows the gap between a rate that meets it and one that does not.
 
 use quire_command::failure::Failure;
 use quire_command::output;
@@ -17,7 +17,9 @@ use super::{summary, table, verdict};
 const RESOLUTION: f64 = 1.1;
 /// Below this rate, a repetition of a few seconds has too few records for a p99.
 const RATE_MIN: f64 = 20.0;
-/// A limit that no rate keeps is mostly too low for any load, so the search descends faster after so many rates.
+/// A repetition that the limit on its bytes has ended must have lasted this long.
+const SECONDS_MIN: f64 = 2.5;
+/// If this many rates have missed the limit, it is mostly too low for any load, so the search descends faster.
 const HALVINGS_MAX: usize = 3;
 
 /// Runs the search. Returns its result, and the repetitions at the requested rate, or else at the highest one.
@@ -37,7 +39,8 @@ pub async fn run(
         plan.settings.rate = rate;
         let is_decided = |runs: &[Run]| match rate {
             Some(rate) => {
-                2 * runs.iter().filter(|run| !keeps(run, rate, limit_us)).count() >= settings.repeat as usize
+                2 * runs.iter().filter(|run| !meets_limit(run, rate, limit_us)).count()
+                    >= settings.repeat as usize
             }
             None => true,
         };
@@ -54,22 +57,22 @@ pub async fn run(
         let runs = measure(Some(rate)).await?;
         let step = summarize(&runs, rate, limit_us, settings.repeat);
         output::note(&table::format_step(&step));
-        let has_kept_any = steps.iter().any(|step: &Step| step.is_kept);
-        if settings.rate.map_or(step.is_kept || !has_kept_any, |required| required == rate) {
+        let has_any_met = steps.iter().any(|step: &Step| step.meets_limit);
+        if settings.rate.map_or(step.meets_limit || !has_any_met, |required| required == rate) {
             shown = runs;
         }
         steps.push(step);
     }
 
     steps.sort_by(|a, b| a.rate.total_cmp(&b.rate));
-    let highest_rate = steps.iter().rfind(|step| step.is_kept).map(|step| step.rate);
+    let highest_rate = steps.iter().rfind(|step| step.meets_limit).map(|step| step.rate);
     let beyond = steps.iter().find(|step| Some(step.rate) > highest_rate);
     let search = Search {
         flat_out_rate,
         highest_rate,
         is_carried: settings
             .rate
-            .map(|required| steps.iter().any(|step| step.rate == required && step.is_kept)),
+            .map(|required| steps.iter().any(|step| step.rate == required && step.meets_limit)),
         headroom: highest_rate.zip(settings.rate).map(|(highest, required)| highest / required),
         is_client_limit: beyond
             .is_some_and(|step| verdict::is_client_limit(step.client_cores, settings, machine)),
@@ -83,7 +86,8 @@ fn next_rate(steps: &[Step], flat_out_rate: f64, required: Option<f64>) -> Optio
     if steps.is_empty() && required.is_some() {
         return required;
     }
-    let rates = |is_kept| steps.iter().filter(move |step| step.is_kept == is_kept).map(|step| step.rate);
+    let rates =
+        |meets_limit| steps.iter().filter(move |step| step.meets_limit == meets_limit).map(|step| step.rate);
     let failed = rates(false).reduce(f64::min);
     let next = match (rates(true).reduce(f64::max), failed) {
         (None, _) => {
@@ -91,13 +95,13 @@ fn next_rate(steps: &[Step], flat_out_rate: f64, required: Option<f64>) -> Optio
             let next = (above / if steps.len() < HALVINGS_MAX { 2.0 } else { 4.0 }).max(RATE_MIN);
             failed.is_none_or(|failed| next < failed).then_some(next)?
         }
-        (Some(kept), Some(failed)) if failed <= kept * RESOLUTION => return None,
-        (Some(kept), Some(failed)) => (kept * failed).sqrt(),
+        (Some(passed), Some(failed)) if failed <= passed * RESOLUTION => return None,
+        (Some(passed), Some(failed)) => (passed * failed).sqrt(),
         // A schedule can beat the flat-out run, which may have met a cold broker. So only a rate that fails ends the search.
-        (Some(kept), None) if kept * 2.0 < flat_out_rate * RESOLUTION => {
-            (kept * 2.0).max(flat_out_rate / 2.0)
+        (Some(passed), None) if passed * 2.0 < flat_out_rate * RESOLUTION => {
+            (passed * 2.0).max(flat_out_rate / 2.0)
         }
-        (Some(kept), None) => kept * 1.5,
+        (Some(passed), None) => passed * 1.5,
     };
     Some(round_to_three_digits(next))
 }
@@ -108,10 +112,16 @@ fn round_to_three_digits(rate: f64) -> f64 {
     if digits_dropped >= 0 { (rate / unit).round() * unit } else { (rate * unit).round() / unit }
 }
 
-fn keeps(run: &Run, rate: f64, limit_us: f64) -> bool {
+fn meets_limit(run: &Run, rate: f64, limit_us: f64) -> bool {
     run.failed == 0
+        && !is_too_short(run)
         && verdict::has_carried(run, rate)
         && verdict::limited_latency(run).is_some_and(|latency| latency.p99_us <= limit_us)
+}
+
+/// A short burst builds up no backlog, and so would meet the limit at too high a rate.
+fn is_too_short(run: &Run) -> bool {
+    run.is_cut_short && run.seconds < SECONDS_MIN
 }
 
 fn summarize(runs: &[Run], rate: f64, limit_us: f64, repeat: u32) -> Step {
@@ -123,7 +133,8 @@ fn summarize(runs: &[Run], rate: f64, limit_us: f64, repeat: u32) -> Step {
         p50_us: median(&|run| Some(verdict::limited_latency(run)?.p50_us)),
         p99_us: median(&|run| Some(verdict::limited_latency(run)?.p99_us)),
         client_cores: median(&|run| Some(run.client.cpu_seconds / run.seconds)).unwrap_or(0.0),
-        is_kept: 2 * runs.iter().filter(|run| keeps(run, rate, limit_us)).count() > repeat as usize,
+        is_cut_short: runs.iter().any(is_too_short),
+        meets_limit: 2 * runs.iter().filter(|run| meets_limit(run, rate, limit_us)).count() > repeat as usize,
     }
 }
 
@@ -133,7 +144,7 @@ mod tests {
 
     use super::*;
 
-    /// Searches a cluster that keeps the limit up to `capacity`.
+    /// Searches a cluster that meets the limit up to `capacity`.
     fn search(capacity: f64, flat_out_rate: f64, required: Option<f64>) -> Vec<Step> {
         let mut steps = Vec::new();
         while let Some(rate) = next_rate(&steps, flat_out_rate, required) {
@@ -142,7 +153,8 @@ mod tests {
                 p50_us: None,
                 p99_us: None,
                 client_cores: 0.0,
-                is_kept: rate <= capacity,
+                is_cut_short: false,
+                meets_limit: rate <= capacity,
             });
             assert!(steps.len() <= 25, "{steps:?}");
         }
@@ -150,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn a_limit_that_no_rate_keeps_ends_at_the_lowest_rate() {
+    fn a_limit_that_no_rate_meets_ends_at_the_lowest_rate() {
         let rates = Vec::from_iter(search(0.0, 100_000.0, None).iter().map(|step| step.rate));
         assert_eq!(rates, [50_000.0, 25_000.0, 12_500.0, 3130.0, 783.0, 196.0, 49.0, 20.0]);
     }
@@ -163,7 +175,7 @@ mod tests {
             required in prop::option::of(0.5..1e7f64),
         ) {
             let steps = search(capacity, capacity * cold_share, required);
-            let highest = steps.iter().filter(|step| step.is_kept).map(|step| step.rate).fold(0.0, f64::max);
+            let highest = steps.iter().filter(|step| step.meets_limit).map(|step| step.rate).fold(0.0, f64::max);
             prop_assert!(highest <= capacity && capacity < highest * RESOLUTION, "{steps:?}");
             prop_assert!(required.is_none_or(|required| steps[0].rate == required));
         }

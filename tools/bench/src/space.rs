@@ -3,13 +3,13 @@
 use quire_command::failure::Failure;
 use quire_command::output;
 
-/// The limit if the brokers do not report their free space (bytes).
-const UNKNOWN_SPACE_BYTES: u64 = 1024 * 1024 * 1024;
+/// The limit if the brokers do not report their free space. It holds the default backlog (bytes).
+const UNKNOWN_SPACE_BYTES: u64 = 2 * 1024 * 1024 * 1024;
 /// A broker erases deleted topics to keep a tenth of its disk free, or this much of a large one (bytes).
 const KEPT_FREE_BYTES_MAX: u64 = 10 * 1024 * 1024 * 1024;
 /// A repetition that may write less than this would measure nothing (bytes).
 const BYTES_MIN: u64 = 1024 * 1024;
-/// What a broker stores for a record beyond its key and value, if the record has a batch of its own (bytes).
+/// The bytes that a broker stores for a record beyond its key and value, if the record has a batch of its own.
 const RECORD_OVERHEAD_BYTES: f64 = 160.0;
 
 /// The file system of a broker's logs.
@@ -21,8 +21,8 @@ pub struct DiskSpace {
     pub free_bytes: u64,
 }
 
-/// Returns how many bytes a repetition may write: half of the spare space of the fullest disk. `copies` is the number of replicas on
-/// one disk.
+/// Returns how many bytes a repetition may write: half of the spare space of the fullest disk. `copies` is the most replicas that
+/// one disk can have.
 ///
 /// # Errors
 /// If that is too little for a measurement.

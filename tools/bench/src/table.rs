@@ -36,7 +36,7 @@ pub fn format_repetition(number: usize, repeat: u32, run: &Run) -> String {
 /// Formats the result of one rate of a search, below its repetitions.
 pub fn format_step(step: &Step) -> String {
     let p99 = step.p99_us.map_or("no latency".to_owned(), |p99| format!("p99 {}", micros(p99)));
-    format!("       {}: {p99}", if step.is_kept { "kept" } else { "missed" })
+    format!("       {}: {p99}", if step.meets_limit { "within the limit" } else { "beyond the limit" })
 }
 
 /// Formats a verification. It covers the whole topic, including records from before the `measured` ones.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use quire_client::{Client, NewTopic};
 use quire_command::failure::Failure;
+use quire_command::flags::parse_bytes;
 use quire_command::{output, scratch};
 use quire_protocol::limits;
 use quire_protocol::quota::QuotaKind;
@@ -85,15 +86,18 @@ impl Bench<'_> {
         let settings = &self.plan.settings;
         let bytes = match settings.store_max_bytes {
             Some(bytes) => bytes,
-            // The benchmark's own brokers hold nothing else, and free the space of old records at once.
-            None if self.target.is_embedded() && settings.topic_config.contains_key("retention.bytes") => {
-                u64::MAX
-            }
-            None => {
-                let copies = if self.target.is_embedded() { settings.replicas } else { 1 };
-                space::bytes_allowed(self.disks().await?.as_deref(), copies)?
-            }
+            // Brokers may share a disk.
+            None => space::bytes_allowed(self.disks().await?.as_deref(), settings.replicas)?,
         };
+
+        // The benchmark's own brokers free the space of old records at once.
+        let retained = settings.topic_config.get("retention.bytes").and_then(|bytes| parse_bytes(bytes).ok());
+        let partitions = u64::from(settings.topics) * u64::from(settings.partitions);
+        if self.target.is_embedded()
+            && retained.is_some_and(|retained| retained.saturating_mul(partitions) <= bytes)
+        {
+            return Ok(u64::MAX);
+        }
         space::records_after_prefill(bytes, settings.record_size_mean, self.plan.prefill)
     }
 

@@ -8,9 +8,9 @@ use super::report::{Latency, LatencyKind, Machine, Report, Run, Search, Settings
 
 /// A run below this fraction of its target rate has fallen behind its schedule.
 const RATE_SHARE_MIN: f64 = 0.98;
-/// The wait for the last records lengthens a run. Up to this much of it is latency, and not a lack of throughput (seconds).
+/// The wait for the last records lengthens a run. A wait of up to this long is latency, and not a lack of throughput (seconds).
 const LAST_WAIT_SECONDS_MAX: f64 = 0.25;
-/// The same for a run in which most records were far quicker. It ended during a stall, whereas a backlog delays all records (seconds).
+/// The longest such wait if most records were far quicker. That run has ended during a stall, whereas a backlog delays all records.
 const LAST_STALL_SECONDS_MAX: f64 = 2.0;
 /// Processors that are this busy are a limit.
 const BUSY_SHARE: f64 = 0.85;
@@ -51,6 +51,9 @@ pub fn faults(report: &Report) -> Vec<String> {
     if report.runs.iter().any(|run| run.produced.is_some_and(|produced| produced.records == 0)) {
         faults.push("a repetition had no record acknowledged".to_owned());
     }
+    if report.runs.iter().any(|run| run.is_stalled) {
+        faults.push("the brokers stopped acknowledging records".to_owned());
+    }
     if report.summary.is_clean == Some(false) {
         faults.push("the verification has not passed".to_owned());
     }
@@ -60,7 +63,7 @@ pub fn faults(report: &Report) -> Vec<String> {
             faults.push("the load is not carried within the limit".to_owned())
         }
         (Some(search), _) if search.highest_rate.is_none() => {
-            faults.push("no rate keeps the limit".to_owned())
+            faults.push("no rate meets the limit".to_owned())
         }
         (None, Some(rate)) if !report.runs.iter().all(|run| has_carried(run, rate)) => {
             faults.push("the rate was missed".to_owned())
@@ -89,7 +92,7 @@ pub fn describe_search(report: &Report) -> Vec<String> {
     }
     lines.push(match search.highest_rate {
         Some(rate) => format!("highest rate at a p99 of {limit}: {}", per_second(rate)),
-        None => format!("no rate keeps a p99 of {limit}"),
+        None => format!("no rate meets a p99 of {limit}"),
     });
     lines.extend(describe_limit(search, &report.machine));
     lines
@@ -103,6 +106,9 @@ pub fn per_second(rate: f64) -> String {
 fn describe_limit(search: &Search, machine: &Machine) -> Option<String> {
     let beyond =
         search.steps.iter().find(|step| Some(step.rate) > search.highest_rate).or(search.steps.last())?;
+    if beyond.is_cut_short {
+        return Some("a higher rate could not be tried, because it would write more than it may: --store-max SIZE allows more".to_owned());
+    }
     let used = format!(
         "the benchmark used {:.1} of the {} that it can use",
         beyond.client_cores,
@@ -140,6 +146,10 @@ mod tests {
         );
         assert_eq!(faults_after(|report| report.runs[1] = sample::run(950.0)), "the rate was missed");
         assert_eq!(faults_after(|report| report.runs[1].unfinished = 1), "the rate was missed");
+        assert_eq!(
+            faults_after(|report| report.runs[1].is_stalled = true),
+            "the brokers stopped acknowledging records"
+        );
         assert!(
             faults_after(|report| report.runs[1] = sample::run(0.0))
                 .starts_with("a repetition had no record")

@@ -353,7 +353,7 @@ impl Partition {
         if self.core.log.is_poisoned() && self.journal_deadline().is_some() {
             return;
         }
-        // A reader can meet those pages before a sync reports their loss. Other replicas have them too, and need no restart.
+        // A read can find a lost write before a sync reports the loss. A replicated partition gets the frame from another replica instead.
         if !self.core.shared.is_replicated() && self.core.log.report_lost_write(error) {
             return;
         }

@@ -9,7 +9,7 @@ use crate::compare::report_label;
 use crate::report::{Report, Step};
 use crate::verdict;
 
-/// Charts have so many colours.
+/// The number of colours that a chart has.
 const COLOURS: usize = 6;
 
 /// Renders nothing if no report has a search.

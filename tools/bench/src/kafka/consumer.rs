@@ -27,7 +27,7 @@ const FETCH_VERSION_MAX: i16 = 12;
 const FETCH_WAIT: Duration = Duration::from_millis(500);
 const PARTITION_BYTES_MAX: i32 = 1024 * 1024;
 const RESPONSE_BYTES_MAX: i32 = 16 * 1024 * 1024;
-/// So many partitions' batches may wait for the reader, while the next fetches are under way.
+/// This many partitions' batches may wait for the reader, while the next fetches are under way.
 const FETCHED_AHEAD_MAX: usize = 16;
 /// A batch begins with its base offset and its length, which counts the bytes after both.
 const LENGTH_FIELD: Range<usize> = 8..12;

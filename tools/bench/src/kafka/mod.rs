@@ -1,5 +1,7 @@
 //! A cluster that is loaded over Kafka's protocol: its brokers, the leaders of its partitions, and the benchmark's topics.
 //!
+//! A *lane* is the number of a partition among those of all topics ([`Topics::lane`]).
+//!
 //! Producers and consumers have one connection to each leader. After a retriable error they close all their connections, ask for the
 //! leaders again, and continue. A new leader is rare in a benchmark, and its pause belongs to the result.
 

@@ -30,9 +30,9 @@ use tokio::time::{Instant, sleep_until};
 use super::{KafkaCluster, KafkaError, Leader, RETRY_TIME_MAX, Retries, by_topic, check, index_of, retry};
 use crate::load::layout::Topics;
 
-/// A broker remembers so many batches of a producer in each partition.
+/// A broker remembers this many batches of a producer in each partition.
 const REQUESTS_IN_FLIGHT_MAX: usize = 5;
-/// A request takes no further batch once it has so many bytes. Java's `max.request.size` is as large.
+/// A request takes no further batch once it has this many bytes. Java's `max.request.size` is as large.
 const REQUEST_BYTES: usize = 1024 * 1024;
 
 /// How a [`KafkaProducer`] forms and sends its batches.
@@ -44,7 +44,7 @@ pub struct ProducerOptions {
     pub batch_bytes: usize,
     /// The compression of batches.
     pub compression: Compression,
-    /// What an acknowledgement waits for. Kafka allows idempotence only with [`Acks::All`].
+    /// The producer's `acks`. Kafka allows idempotence only with [`Acks::All`].
     pub acks: Acks,
 }
 

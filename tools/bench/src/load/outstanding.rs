@@ -36,6 +36,8 @@ pub struct Outcomes {
     pub failed: Vec<u64>,
     /// Sequence numbers of records that were still on their way when their phase had to end.
     pub unfinished: Vec<u64>,
+    /// Whether the last phase got no acknowledgement while it waited for its last records.
+    pub is_stalled: bool,
     /// The first error.
     pub first_failure: Option<RecordError>,
     /// When the last acknowledgement arrived (nanoseconds on the [`Clock`]).

@@ -16,9 +16,9 @@ use crate::payload::{Phase, RecordGenerator, RecordStamp};
 /// Work units between two yields to the runtime. A record costs one unit, plus one per `BYTES_PER_WORK`.
 const WORK_PER_YIELD: u64 = 64;
 const BYTES_PER_WORK: u64 = 4096;
-/// After the end of a phase, a producer that is behind its schedule may still send for so long.
+/// After the end of a phase, a producer that is behind its schedule may still send for this long.
 const LATE_SEND_TIME: Duration = Duration::from_millis(500);
-/// After the end of a phase, its records may be on their way for so long.
+/// After the end of a phase, its records may be on their way for this long.
 pub const DRAIN_TIME: Duration = Duration::from_secs(3);
 
 /// When a producer sends its records.
@@ -44,7 +44,7 @@ pub struct PhasePlan {
     pub phase: Phase,
     /// When records are sent.
     pub pace: Pace,
-    /// The phase ends after so many records.
+    /// The phase ends after this many records.
     pub records: u64,
     /// The phase ends at this time, whatever the brokers do (nanoseconds on the [`Clock`]).
     pub until_ns: Option<u64>,
@@ -132,7 +132,9 @@ impl LoadProducer {
             return self.drain().await;
         };
         let _ = timeout_at((until + LATE_SEND_TIME).into(), self.send_all(part)).await;
-        if timeout_at((until + DRAIN_TIME).into(), self.drain()).await.is_err() {
+        let is_late = timeout_at((until + DRAIN_TIME).into(), self.drain()).await.is_err();
+        self.outcomes.is_stalled = is_late && self.clock.to_instant(self.outcomes.last_ns) < until;
+        if is_late {
             self.outstanding.abandon(self.clock, &self.meter, &mut self.outcomes);
             self.outcomes.last_ns = self.clock.now_ns();
         }

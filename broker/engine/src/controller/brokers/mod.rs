@@ -105,7 +105,6 @@ pub(super) fn register(image: &Image, request: RegisterBroker) -> Result<(u64, V
         let context = ReconcileContext {
             suspect: is_suspect.then_some(id),
             restarted: Some(id),
-            defers_unclean: true,
             ..ReconcileContext::new(&after, topic)
         };
         reconcile_partition(context, partition, partition.clone())
@@ -154,10 +153,7 @@ fn change_state(image: &Image, known: &Broker, state: BrokerState) -> Result<Vec
         if !partition.replicas.contains(&known.id) {
             return None;
         }
-        // Only the fencing of its leader may cost a partition records at once.
-        let defers_unclean = state != BrokerState::Fenced || partition.leader != Some(known.id);
-        let context = ReconcileContext { defers_unclean, ..ReconcileContext::new(&after, topic) };
-        reconcile_partition(context, partition, partition.clone())
+        reconcile_partition(ReconcileContext::new(&after, topic), partition, partition.clone())
     }));
     Ok(records)
 }

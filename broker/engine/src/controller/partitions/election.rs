@@ -113,7 +113,7 @@ pub fn plan_giving_up_holes(
 }
 
 /// Returns the leaderless partitions that allow unclean elections and have a live replica. The controller has
-/// not elected one because all live replicas are suspect or new.
+/// not elected one because all live replicas are suspect or new, or because the other replicas may be about to return.
 pub fn partitions_to_elect(image: &Image) -> Vec<TopicPartition> {
     let topics =
         image.topics_with_displaced_leaders().filter(|topic| topic.config.is_unclean_election_enabled);

@@ -30,13 +30,11 @@ pub(crate) struct ReconcileContext<'a> {
     pub suspect: Option<BrokerId>,
     /// A broker that has just restarted.
     pub restarted: Option<BrokerId>,
-    /// The whole cluster may be starting, so an automatic unclean election must first wait for the other replicas.
-    pub defers_unclean: bool,
 }
 
 impl<'a> ReconcileContext<'a> {
     pub fn new(image: &'a Image, topic: &'a Topic) -> ReconcileContext<'a> {
-        ReconcileContext { image, topic, suspect: None, restarted: None, defers_unclean: false }
+        ReconcileContext { image, topic, suspect: None, restarted: None }
     }
 
     pub fn min_in_sync(&self) -> usize {
@@ -70,7 +68,7 @@ pub(crate) fn reconcile_partition(
         draft.witnesses =
             draft.replicas.iter().copied().filter(|id| !is_adding_replica(&draft, *id)).collect();
     }
-    let is_unclean = ensure_leader(context, &mut draft);
+    let is_unclean = ensure_leader(context, before, &mut draft);
     // The election may have put the last missing target replica into the ISR.
     reassignment::complete_if_in_sync(context, &mut draft);
     let is_enough = draft.in_sync.len() >= context.min_in_sync();
@@ -106,10 +104,14 @@ fn eligible_replicas(context: ReconcileContext<'_>, before: &Partition, after: &
 }
 
 /// Keeps the leader if it is in sync, and otherwise elects one. Returns whether the election was unclean.
-fn ensure_leader(context: ReconcileContext<'_>, partition: &mut Partition) -> bool {
+fn ensure_leader(context: ReconcileContext<'_>, before: &Partition, partition: &mut Partition) -> bool {
     if partition.leader.is_some_and(|leader| partition.in_sync.contains(&leader)) {
         return false;
     }
+    // An unclean election is immediate only when the leader fails. Otherwise the whole cluster may be starting, so the election waits
+    // for the other replicas ([`super::election::partitions_to_elect`]).
+    let has_leader_failed = before.leader.is_some() && context.restarted.is_none();
+
     partition.leader = None;
     if let Some(leader) = best_live_candidate(context.image, &partition.in_sync) {
         partition.leader = Some(leader);
@@ -118,7 +120,7 @@ fn ensure_leader(context: ReconcileContext<'_>, partition: &mut Partition) -> bo
         partition.in_sync = vec![leader];
         partition.eligible.retain(|id| *id != leader);
     } else if context.topic.config.is_unclean_election_enabled
-        && !context.defers_unclean
+        && has_leader_failed
         && !election_needs_logs(context.image, partition)
     {
         return elect_any_replica(context.image, partition);

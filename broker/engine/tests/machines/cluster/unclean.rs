@@ -1,5 +1,7 @@
 //! Unclean elections: no replica has every committed record.
 
+use quire_engine::controller::partitions::election;
+
 use super::*;
 
 #[test]
@@ -22,8 +24,9 @@ fn unclean_election_needs_a_request_or_the_topic_setting() {
     cluster.fence(0);
     cluster.fence(1);
     cluster.unfence(2);
+    assert_eq!(election::partitions_to_elect(cluster.image()), []);
     cluster.set_topic_config("unclean.leader.election.enable", "true");
-    cluster.assert_state_ends(id, " 2 () recovering");
+    assert_eq!(election::partitions_to_elect(cluster.image()), [id]);
 }
 
 /// Regression: the controller forgot that a replica was damaged once it had left the ISR. It was elected as
