@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use quire_host::clock::{Clock, SystemClock};
 use quire_protocol::archive::DeletedTimes;
 use quire_protocol::transaction::IsolationLevel;
 use quire_protocol::{Offset, TimeRange, Timestamp};
@@ -63,5 +64,12 @@ pub(super) async fn has_deleted(
 
     // Another replica, a mirror's source or an earlier release has deleted the records.
     let oldest = find_by_timestamp(caller, partition, Timestamp(0), IsolationLevel::ReadUncommitted).await?;
-    Ok(oldest.timestamp == Timestamp::NONE || from <= DeletedTimes::bound_before(oldest.timestamp))
+    if oldest.timestamp != Timestamp::NONE {
+        return Ok(from <= DeletedTimes::bound_before(oldest.timestamp));
+    }
+
+    // An idle partition is empty because its records have expired, and it must not fail every read of its topic's last hour.
+    let age =
+        Duration::from_millis(SystemClock::new().now().timestamp.0.saturating_sub(from.0).max(0) as u64);
+    Ok(partition.config().retention.is_none_or(|retention| age >= retention))
 }
