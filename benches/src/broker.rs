@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
-use quire::bench::broker::Target;
+use quire::bench::broker::{Endpoint, Target};
 use quire::bench::probe::{BrokerProbe, Probe};
 use quire::drill::cluster::{Cluster, ClusterSetup};
 use quire_client::{Profile, Transport};
@@ -59,7 +59,7 @@ impl BrokerProcess {
 
     pub(crate) fn bench_target(&self) -> Result<Target> {
         let probe = Probe::new(vec![BrokerProbe { process: Some(self.pid()?), admin: None }]);
-        Ok(Target::existing(self.profile()?, probe))
+        Ok(Target::existing(Endpoint::Native(Box::new(self.profile()?)), probe))
     }
 
     /// Returns the profile for the broker's clients.

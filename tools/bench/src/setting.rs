@@ -240,7 +240,9 @@ pub fn warnings(reports: &[Report]) -> Vec<String> {
     if versions.len() > 1 {
         warnings.push(format!("the versions of Quire differ: {}", versions.join(", ")));
     }
-    let loads = differing_rows(&Vec::from_iter(reports.iter().map(load_rows)));
+    let mut loads = differing_rows(&Vec::from_iter(reports.iter().map(load_rows)));
+    // The record size has a warning of its own.
+    loads.retain(|(name, _)| *name != "Record size");
     if !loads.is_empty() {
         let names = Vec::from_iter(loads.iter().map(|(name, _)| name.to_lowercase())).join(", ");
         warnings
@@ -366,6 +368,20 @@ mod tests {
         let cluster = args.cluster.then_some(RunningCluster { endpoint, brokers: 3, replicas: 3 });
         let mut plans = args.plans(scenario, cluster.as_ref()).expect(line);
         plans.remove(0).settings
+    }
+
+    #[test]
+    fn a_doubled_rate_is_another_load_and_not_better() {
+        let reports = [1000.0, 2000.0].map(|rate| {
+            let mut report = sample::report("T", &[rate; 3]);
+            report.settings.rate = Some(rate);
+            report
+        });
+        assert!(warnings(&reports)[0].starts_with("the loads differ (rate)"));
+
+        let produced = crate::figure::Figure::by_key("produced_records_per_second").expect("it is a figure");
+        let [a, b] = reports.each_ref().map(|report| produced.values_in(report).expect("it was measured"));
+        assert_eq!(produced.compare(&a, &b).verdict.label(), "other load");
     }
 
     #[test]

@@ -32,8 +32,9 @@ use crate::load::layout::Topics;
 
 /// A broker remembers this many batches of a producer in each partition.
 const REQUESTS_IN_FLIGHT_MAX: usize = 5;
-/// A request takes no further batch once it has this many bytes. Java's `max.request.size` is as large.
-const REQUEST_BYTES: usize = 1024 * 1024;
+/// A request takes no further batch once it has this many bytes. Kafka handles one request of a connection at a time, so a request
+/// with few partitions would replicate only those.
+const REQUEST_BYTES: usize = 8 * 1024 * 1024;
 
 /// How a [`KafkaProducer`] forms and sends its batches.
 #[derive(Debug, Clone, Copy)]
