@@ -22,9 +22,9 @@ pub struct KilledMutant {
 pub fn find_killing_seed(mutant: Mutant, seeds_max: u64) -> Option<KilledMutant> {
     let first = match mutant {
         Mutant::EnlistedSinceLoad => FIRST_EXTENDED_SEED,
-        Mutant::ServeWaitingReads => COLD_READS_SEED_BIT,
-        // One seed in several hundred detects this rule, so the search begins at a known one.
+        // One seed in several hundred detects these rules, so the search begins at a known one.
         Mutant::PointAfterRemovals => (FIRST_MIRROR_SEED | STANDBY_SEED_BIT) + 0x224,
+        Mutant::ServeWaitingReads => COLD_READS_SEED_BIT + 0x162,
         _ if Mutant::REPAIR_MUTANTS.contains(&mutant) => FIRST_COPIES_SEED,
         _ if Mutant::COMPACTED_COPY_MUTANTS.contains(&mutant) => FIRST_COPIES_SEED,
         _ if Mutant::STANDBY_MUTANTS.contains(&mutant) => FIRST_MIRROR_SEED | STANDBY_SEED_BIT,

@@ -112,7 +112,8 @@ pub struct LoadArgs {
         help_heading = "Topic and connections"
     )]
     cipher: Vec<CipherArg>,
-    /// Search the highest rate whose p99 is at most this: 20ms. With --rate, say whether the cluster carries that load
+    /// Search the highest rate whose p99 is at most this: 20ms. With --rate, also say whether the cluster carries that load.
+    /// The search loads the cluster to its limit
     #[arg(long, value_name = "TIME", value_parser = parse_duration, conflicts_with_all = ["count", "matrix"], help_heading = "Measurement")]
     p99: Option<Duration>,
     /// How long to measure: 10s, 2m [default: 5s; consume: once through what was written]

@@ -66,6 +66,11 @@ impl Tally {
     /// Counts a record with its latency.
     pub fn count_with_latency(&mut self, bytes: u64, latency_ns: u64) {
         self.count(bytes);
+        self.record_latency(latency_ns);
+    }
+
+    /// Records a latency, without counting a record.
+    pub fn record_latency(&mut self, latency_ns: u64) {
         self.latencies.record(latency_ns).expect("the histogram auto-resizes");
     }
 

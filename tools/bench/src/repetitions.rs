@@ -48,7 +48,8 @@ pub async fn run_repetitions(
         } else {
             bench.tear_down(current).await;
             *topics = None;
-            if is_decided(&runs) {
+            // Brokers that have stopped would fail the next repetition, and lose the report of this one.
+            if is_decided(&runs) || runs.iter().any(|run| run.is_stalled) {
                 break;
             }
         }

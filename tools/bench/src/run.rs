@@ -101,8 +101,8 @@ impl Bench<'_> {
         run.unfinished = measured.unfinished;
         run.is_stalled = prepared.producers.iter().any(|producer| producer.outcomes().is_stalled);
         run.is_cut_short = measured.is_cut_short;
-        run.throttled_by = self.throttling_quota().await;
-        if self.plan.settings.verify {
+        run.throttled_by = timeout(DRAIN_TIME, self.throttling_quota()).await.ok().flatten();
+        if self.plan.settings.verify && !run.is_stalled {
             progress.set_status("reading everything back");
             run.verification = Some(self.read_back(prepared).await?);
         }

@@ -56,7 +56,7 @@ pub async fn run(
     while !is_broken && let Some(rate) = next_rate(&steps, flat_out_rate, settings.rate) {
         let runs = measure(Some(rate)).await?;
         let step = summarize(&runs, rate, limit_us, settings.repeat);
-        output::note(&table::format_step(&step));
+        output::note(&table::format_step(&step, limit_us));
         let has_any_met = steps.iter().any(|step: &Step| step.meets_limit);
         if settings.rate.map_or(step.meets_limit || !has_any_met, |required| required == rate) {
             shown = runs;

@@ -58,7 +58,7 @@ pub fn setting_rows(report: &Report) -> Vec<Row> {
 
 /// Returns the settings that make up the load of a report's repetitions. Figures under different loads are neither better nor worse.
 pub fn load_rows(report: &Report) -> Vec<Row> {
-    const LOAD: [&str; 9] = [
+    const LOAD: [&str; 10] = [
         "Scenario",
         "Producers",
         "Consumers",
@@ -67,6 +67,7 @@ pub fn load_rows(report: &Report) -> Vec<Row> {
         "Values",
         "Keys",
         "In flight",
+        "Acks",
         "Limit on the p99",
     ];
     let mut rows = setting_rows(report);

@@ -34,9 +34,14 @@ pub fn format_repetition(number: usize, repeat: u32, run: &Run) -> String {
 }
 
 /// Formats the result of one rate of a search, below its repetitions.
-pub fn format_step(step: &Step) -> String {
-    let p99 = step.p99_us.map_or("no latency".to_owned(), |p99| format!("p99 {}", micros(p99)));
-    format!("       {}: {p99}", if step.meets_limit { "within the limit" } else { "beyond the limit" })
+pub fn format_step(step: &Step, limit_us: f64) -> String {
+    let result = match step.p99_us {
+        _ if step.meets_limit => "within the limit",
+        _ if step.is_cut_short => "too short to judge",
+        Some(p99) if p99 > limit_us => "beyond the limit",
+        _ => "not carried in most repetitions",
+    };
+    format!("       {result}{}", step.p99_us.map(|p99| format!(": p99 {}", micros(p99))).unwrap_or_default())
 }
 
 /// Formats a verification. It covers the whole topic, including records from before the `measured` ones.

@@ -77,9 +77,22 @@ pub fn faults(report: &Report) -> Vec<String> {
 pub fn describe_search(report: &Report) -> Vec<String> {
     let (Some(search), Some(limit_ms)) = (&report.search, report.settings.p99_ms) else { return Vec::new() };
     let limit = quantity::latency(limit_ms * 1e3);
+    if search.highest_rate.is_none() && search.steps.iter().any(|step| step.is_cut_short) {
+        return vec![
+            "not decided: the repetitions may write too little to judge a rate; --store-max SIZE allows more"
+                .to_owned(),
+        ];
+    }
+
     let mut lines = Vec::new();
     if let Some((rate, is_carried)) = report.settings.rate.zip(search.is_carried) {
         lines.push(match search.headroom.filter(|_| is_carried) {
+            Some(headroom @ 2.0..) => {
+                format!(
+                    "yes: the cluster carries {} within a p99 of {limit}, and {headroom:.1} times as much",
+                    per_second(rate)
+                )
+            }
             Some(headroom) => {
                 let percent = (headroom - 1.0) * 100.0;
                 format!(

@@ -484,6 +484,10 @@ fn a_run_that_a_quota_holds_back_ends_fails_and_names_the_quota() {
         faults.ends_with("the rate was missed") && run["unfinished"].as_u64() > Some(0),
         "{faults}: {run}"
     );
+    assert!(
+        number(&run["latencies"][0]["p50_us"]) > 2e6,
+        "records that are still on their way have waited longest: {run}"
+    );
     assert!(run["throttled_by"].to_string().contains("the produce quota of 64"), "{run}");
 }
 

@@ -32,6 +32,8 @@ use properties::Security;
 
 /// How long retriable errors may last. Kafka's default `request.timeout.ms` is as long.
 const RETRY_TIME_MAX: Duration = Duration::from_secs(30);
+/// The most brokers that are asked for the metadata at once.
+const ATTEMPTS_MAX: usize = 5;
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A Kafka cluster, or the Kafka listeners of a Quire cluster.
@@ -95,6 +97,13 @@ impl KafkaCluster {
         let metadata =
             client.call(MetadataRequest::default().with_topics(Some(Vec::new()))).await.map_err(explain)?;
         cluster.brokers = metadata.brokers.len().max(1) as u32;
+        // Like Kafka's clients, the benchmark goes on when its bootstrap broker stops.
+        for broker in broker_addresses(&metadata).map_err(explain)? {
+            let address = (broker.host, broker.port);
+            if !cluster.addresses.contains(&address) {
+                cluster.addresses.push(address);
+            }
+        }
         cluster.is_quire = client.version::<StandbyMessage>().is_ok();
         Ok(cluster)
     }
@@ -120,7 +129,11 @@ impl KafkaCluster {
     }
 
     async fn connect_to_any(&self) -> Result<Client, ClientError> {
-        let attempts = self.addresses.iter().map(|(host, port)| Box::pin(self.connect_to(host, *port)));
+        let attempts = self
+            .addresses
+            .iter()
+            .take(ATTEMPTS_MAX)
+            .map(|(host, port)| Box::pin(self.connect_to(host, *port)));
         futures_util::future::select_ok(attempts).await.map(|(client, _)| client)
     }
 
@@ -217,6 +230,10 @@ where
 fn check(code: i16, subject: &str) -> Result<(), KafkaError> {
     match ResponseError::try_from_code(code) {
         None => Ok(()),
+        Some(error @ ResponseError::TopicAuthorizationFailed) => Err(KafkaError::fatal(format!(
+            "{subject}: {error}. Every run has new topics, so allow the user to create, write, read and delete those with the prefix \
+             quire-bench-"
+        ))),
         Some(error) => {
             Err(KafkaError { what: format!("{subject}: {error}").into(), is_retriable: error.is_retriable() })
         }

@@ -113,7 +113,7 @@ impl Outstanding {
         let now_ns = clock.now_ns();
         let mut tally = meter.tally();
         for sent in fronts.into_iter().filter_map(|front| front.sent).chain(lanes.into_iter().flatten()) {
-            tally.latencies.saturating_record(now_ns.saturating_sub(sent.since_ns));
+            tally.record_latency(now_ns.saturating_sub(sent.since_ns));
             outcomes.unfinished.push(sent.sequence);
         }
     }

@@ -108,9 +108,11 @@ fn ensure_leader(context: ReconcileContext<'_>, before: &Partition, partition: &
     if partition.leader.is_some_and(|leader| partition.in_sync.contains(&leader)) {
         return false;
     }
-    // An unclean election is immediate only when the leader fails. Otherwise the whole cluster may be starting, so the election waits
-    // for the other replicas ([`super::election::partitions_to_elect`]).
-    let has_leader_failed = before.leader.is_some() && context.restarted.is_none();
+    // An unclean election is immediate only when the last replica with all records fails as the leader. Otherwise the whole cluster may
+    // be starting, so the election waits for the other replicas (`election::partitions_to_elect`).
+    let has_leader_failed = before.leader.is_some()
+        && context.restarted.is_none()
+        && partition.eligible.iter().all(|id| Some(*id) == before.leader);
 
     partition.leader = None;
     if let Some(leader) = best_live_candidate(context.image, &partition.in_sync) {

@@ -119,3 +119,21 @@ fn an_automatic_election_waits_for_the_other_replicas_when_a_broker_returns() {
     cluster.fence(2);
     cluster.assert_state_ends(id, " () recovering");
 }
+
+/// The last broker of a stopped cluster still counts as the leader, and its session expires while the others start.
+#[test]
+fn an_automatic_election_waits_for_an_eligible_replica_when_the_leader_is_fenced() {
+    let (mut cluster, id) = Cluster::with_three_brokers("2");
+    cluster.set_topic_config("unclean.leader.election.enable", "true");
+    cluster.fence(0);
+    cluster.fence(1);
+
+    cluster.unfence(0);
+    cluster.fence(2);
+    assert_eq!(election::partitions_to_elect(cluster.image()), [id]);
+    cluster.unfence(1);
+    assert_eq!(
+        (cluster.partition(id).leader, cluster.partition(id).unclean_epoch),
+        (Some(BrokerId(1)), None)
+    );
+}
