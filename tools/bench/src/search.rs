@@ -1,7 +1,8 @@
 //! Searches the highest rate that meets a limit on the p99, by bisection.
 //!
-//! The load first runs without a schedule. That gives an upper bound, and warms up a JVM, which would otherwise fail the first rates.
-//! The search halves that rate until the limit is met, and then narrows the gap between a rate that meets it and one that does not.
+//! The load first runs without a schedule, which gives a rate to start from. The search halves that rate until the limit is met.
+//! A JVM can need a minute to warm up, so the rates that failed until then do not bound the result. The search climbs again until a
+//! rate fails, and then narrows the gap between a rate that meets the limit and one that does not.
 
 use quire_command::failure::Failure;
 use quire_command::output;
@@ -64,7 +65,7 @@ pub async fn run(
         steps.push(step);
     }
 
-    steps.sort_by(|a, b| a.rate.total_cmp(&b.rate));
+    let steps = sort_without_outdated(steps);
     let highest_rate = steps.iter().rfind(|step| step.meets_limit).map(|step| step.rate);
     let beyond = steps.iter().find(|step| Some(step.rate) > highest_rate);
     let search = Search {
@@ -86,6 +87,7 @@ fn next_rate(steps: &[Step], flat_out_rate: f64, required: Option<f64>) -> Optio
     if steps.is_empty() && required.is_some() {
         return required;
     }
+    let (cold, steps) = steps.split_at(count_cold(steps));
     let rates =
         |meets_limit| steps.iter().filter(move |step| step.meets_limit == meets_limit).map(|step| step.rate);
     let failed = rates(false).reduce(f64::min);
@@ -95,15 +97,38 @@ fn next_rate(steps: &[Step], flat_out_rate: f64, required: Option<f64>) -> Optio
             let next = (above / if steps.len() < HALVINGS_MAX { 2.0 } else { 4.0 }).max(RATE_MIN);
             failed.is_none_or(|failed| next < failed).then_some(next)?
         }
-        (Some(passed), Some(failed)) if failed <= passed * RESOLUTION => return None,
+        (Some(passed), Some(failed)) if failed <= passed * RESOLUTION => {
+            // The required rate ran first, so it may have failed only because the cluster was cold.
+            return required.filter(|&rate| rate <= passed && steps.iter().all(|step| step.rate != rate));
+        }
         (Some(passed), Some(failed)) => (passed * failed).sqrt(),
         // A schedule can beat the flat-out run, which may have met a cold broker. So only a rate that fails ends the search.
         (Some(passed), None) if passed * 2.0 < flat_out_rate * RESOLUTION => {
-            (passed * 2.0).max(flat_out_rate / 2.0)
+            if cold.is_empty() {
+                (passed * 2.0).max(flat_out_rate / 2.0)
+            } else {
+                passed * 2.0
+            }
         }
         (Some(passed), None) => passed * 1.5,
     };
     Some(round_to_three_digits(next))
+}
+
+/// Returns how many steps failed before the first one that met the limit, or 0 if none has met it.
+fn count_cold(steps: &[Step]) -> usize {
+    steps.iter().position(|step| step.meets_limit).unwrap_or(0)
+}
+
+/// Sorts the steps by rate, and drops each early failure that a later step has repeated or surpassed.
+fn sort_without_outdated(mut steps: Vec<Step>) -> Vec<Step> {
+    let warm = steps.split_off(count_cold(&steps));
+    steps.retain(|cold| {
+        !warm.iter().any(|step| step.rate == cold.rate || (step.meets_limit && step.rate > cold.rate))
+    });
+    steps.extend(warm);
+    steps.sort_by(|a, b| a.rate.total_cmp(&b.rate));
+    steps
 }
 
 fn round_to_three_digits(rate: f64) -> f64 {
@@ -144,8 +169,8 @@ mod tests {
 
     use super::*;
 
-    /// Searches a cluster that meets the limit up to `capacity`.
-    fn search(capacity: f64, flat_out_rate: f64, required: Option<f64>) -> Vec<Step> {
+    /// Searches a cluster that meets the limit up to `capacity`, but misses it in the first `cold_steps` steps.
+    fn search(capacity: f64, flat_out_rate: f64, required: Option<f64>, cold_steps: usize) -> Vec<Step> {
         let mut steps = Vec::new();
         while let Some(rate) = next_rate(&steps, flat_out_rate, required) {
             steps.push(Step {
@@ -154,7 +179,7 @@ mod tests {
                 p99_us: None,
                 client_cores: 0.0,
                 is_cut_short: false,
-                meets_limit: rate <= capacity,
+                meets_limit: rate <= capacity && steps.len() >= cold_steps,
             });
             assert!(steps.len() <= 25, "{steps:?}");
         }
@@ -163,8 +188,25 @@ mod tests {
 
     #[test]
     fn a_limit_that_no_rate_meets_ends_at_the_lowest_rate() {
-        let rates = Vec::from_iter(search(0.0, 100_000.0, None).iter().map(|step| step.rate));
+        let rates = Vec::from_iter(search(0.0, 100_000.0, None, 0).iter().map(|step| step.rate));
         assert_eq!(rates, [50_000.0, 25_000.0, 12_500.0, 3130.0, 783.0, 196.0, 49.0, 20.0]);
+    }
+
+    #[test]
+    fn rates_that_a_cold_cluster_missed_do_not_bound_the_result() {
+        for required in [None, Some(5000.0)] {
+            let steps = sort_without_outdated(search(12_000.0, 16_700.0, required, 4));
+
+            assert!(steps.iter().all(|step| step.meets_limit == (step.rate <= 12_000.0)), "{steps:?}");
+            assert!(
+                steps.iter().any(|step| step.meets_limit && step.rate * RESOLUTION > 12_000.0),
+                "{steps:?}"
+            );
+            assert!(
+                required.is_none_or(|required| steps.iter().any(|step| step.rate == required)),
+                "{steps:?}"
+            );
+        }
     }
 
     proptest! {
@@ -174,7 +216,7 @@ mod tests {
             cold_share in 0.2..20.0f64,
             required in prop::option::of(0.5..1e7f64),
         ) {
-            let steps = search(capacity, capacity * cold_share, required);
+            let steps = search(capacity, capacity * cold_share, required, 0);
             let highest = steps.iter().filter(|step| step.meets_limit).map(|step| step.rate).fold(0.0, f64::max);
             prop_assert!(highest <= capacity && capacity < highest * RESOLUTION, "{steps:?}");
             prop_assert!(required.is_none_or(|required| steps[0].rate == required));
