@@ -35,7 +35,8 @@ class RunningGroup:
     def produce(self) -> set[tuple[int, int]]:
         """Returns the partitions and offsets of the new records."""
         before = self.ends()
-        self.quire.produce(self.topic, numbered(0, 200))
+        # The steady producer names its partitions, so the keys in the log may fit no hash.
+        self.quire.produce(self.topic, numbered(0, 200), "--partitioner", "murmur2")
         return {(index, offset) for index, (start, end) in enumerate(zip(before, self.ends())) for offset in range(start, end)}
 
     def deliveries(self) -> Deliveries:
