@@ -147,6 +147,12 @@ mod tests {
         assert!((6..9).contains(&waited.as_secs()), "{waited:?}");
     }
 
+    #[test]
+    fn a_large_budget_does_not_prolong_the_wait_for_a_dead_peer() {
+        let budget = StopBudget::start(Duration::from_secs(600));
+        assert_eq!(budget.closing_message_timeout(), Duration::from_secs(1));
+    }
+
     #[tokio::test]
     async fn idle_waits_for_every_guard() {
         let active = ActiveCount::new();

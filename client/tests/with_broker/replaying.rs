@@ -134,8 +134,8 @@ async fn a_hundred_partitions_replay_within_tiny_memory_though_one_is_idle_and_o
     println!("{held_max} bytes held at most, of {bound}");
 }
 
-/// Returns a percentile of the timing error, and the total duration.
-async fn pace_error(rig: &TestBroker, speed: f64, percentile: usize) -> (Duration, Duration) {
+/// Returns the median of the timing error.
+async fn pace_error(rig: &TestBroker, speed: f64) -> Duration {
     let mut replay = replay_builder(rig).speed(Speed::Times(speed)).build().await.expect("built");
     let mut errors = Vec::new();
     let mut start = None;
@@ -147,35 +147,24 @@ async fn pace_error(rig: &TestBroker, speed: f64, percentile: usize) -> (Duratio
         errors.push(now.max(due) - now.min(due));
     }
     errors.sort_unstable();
-    (errors[errors.len() * percentile / 100], start.map_or(Duration::ZERO, |start| start.elapsed()))
+    errors[errors.len() / 2]
 }
 
-/// Plays 1,000 records a second, also at tenfold speed. The best of 3 runs counts: the host may be busy.
-async fn assert_pace(percentile: usize, error_max: Duration) {
+/// A busy machine delays some records, but a wrong pace moves most of them, in each of three runs. The benchmark `replay_pace`
+/// measures the p99.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_pace_is_kept_by_the_wall_clock() {
+    const ERROR_MAX: Duration = Duration::from_millis(100);
     for (speed, records) in [(1.0, 2000), (10.0, 20_000)] {
         let rig = TestBroker::with_topic("t", 8).await;
         produce_recording(rig.client(), records).await;
         let mut best = Duration::MAX;
         for _ in 0..3 {
-            let (error, took) = pace_error(&rig, speed, percentile).await;
-            println!("{speed} times: p{percentile} {error:?} of {records} records in {took:?}");
-            best = best.min(error);
-            if best < error_max {
+            best = best.min(pace_error(&rig, speed).await);
+            if best < ERROR_MAX {
                 break;
             }
         }
-        assert!(best < error_max, "{speed} times: p{percentile} {best:?}");
+        assert!(best < ERROR_MAX, "{speed} times: the median error is {best:?}");
     }
-}
-
-/// A busy machine delays some records, but a wrong pace moves most of them.
-#[tokio::test(flavor = "multi_thread")]
-async fn the_pace_is_kept_by_the_wall_clock() {
-    assert_pace(50, Duration::from_millis(100)).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow"]
-async fn the_pace_is_exact_on_a_quiet_machine() {
-    assert_pace(99, Duration::from_millis(20)).await;
 }

@@ -1,6 +1,5 @@
 //! Error messages state the problem, its location and the next step.
 
-use crate::outages::expect_connections_closed;
 use crate::support::{Dev, Home, path, text, words};
 
 #[test]
@@ -16,10 +15,10 @@ fn unknown_topic_suggests_nearest_name() {
 
 #[test]
 fn failed_command_closes_its_connection() {
-    let dev = Dev::with_topic("t");
+    let mut dev = Dev::logging_disconnections("t", &[]);
     for line in ["consume t --from 99", "consume u", "produce u"] {
         dev.home.expect_failure(&words(line), 1);
-        expect_connections_closed(&dev);
+        dev.expect_connection_closed();
     }
     let (_, last) = dev.stop();
     assert!(last.contains("stopping: 0 clients told, "), "{last}");

@@ -4,7 +4,6 @@ use std::io::Write;
 use std::net::{TcpStream, ToSocketAddrs};
 use std::time::{Duration, Instant};
 
-use quire_test_support::block_until;
 use rustix::process::Signal;
 
 use crate::support::{ChildProcess, Dev, text, words};
@@ -16,17 +15,6 @@ pub fn fetch_admin_page(admin: impl ToSocketAddrs, path: &str) -> Option<(bool, 
     write!(stream, "GET {path} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n").ok()?;
     let answer = std::io::read_to_string(stream).ok()?;
     Some((answer.starts_with("HTTP/1.1 200"), answer.split_once("\r\n\r\n")?.1.to_owned()))
-}
-
-/// Checks that a command that has just exited closed its connections. The broker can process the close after the exit.
-pub fn expect_connections_closed(dev: &Dev) {
-    let admin = dev.ready["admin"].as_str().expect("an address").trim_start_matches("http://");
-    let exited = Instant::now();
-    block_until("the connection is closed", || {
-        fetch_admin_page(admin, "/metrics").expect("it runs").1.contains("\nquire_connections 0\n")
-    });
-    // An abandoned connection times out after ten seconds.
-    assert!(exited.elapsed() < Duration::from_secs(8), "the connection was left to time out");
 }
 
 /// Regression: `/readyz` returned 200 during catch-up, so stopping the next broker blocked all writes.
@@ -224,8 +212,8 @@ fn a_client_stops_connecting_to_a_broker_that_is_fenced_meanwhile() {
 #[test]
 #[ignore = "slow; the gate runs it in cli-tests"]
 fn a_command_ends_at_once_after_a_slow_handshake_and_the_broker_notices() {
-    let dev = Dev::with_topic("t");
-    let time_to_exit = || {
+    let mut dev = Dev::logging_disconnections("t", &[]);
+    let mut time_to_exit = || {
         dev.broker.signal(Signal::STOP);
         let mut list = dev.home.spawn(&["topic", "list", "--json"]);
         assert!(list.unfiltered_error_line().contains("waiting for a broker"));
@@ -234,7 +222,7 @@ fn a_command_ends_at_once_after_a_slow_handshake_and_the_broker_notices() {
         let answered = Instant::now();
         assert!(list.end().status.success());
         let took = answered.elapsed();
-        expect_connections_closed(&dev);
+        dev.expect_connection_closed();
         took
     };
     // The drain would delay every run, and a busy machine delays only some.

@@ -1,6 +1,6 @@
 //! The effects of Ctrl-C and SIGTERM.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quire_test_support::block_until;
 use rustix::process::Signal;
@@ -139,17 +139,20 @@ fn interrupt_in_flight(pause: Duration) -> bool {
     true
 }
 
-/// Regression: the broker waited for a killed client as long as for a slow one.
+/// A killed client confirms nothing, so the broker must end its connection, and not wait for a timeout.
 #[test]
 fn shutdown_does_not_wait_for_killed_client() {
-    let dev = Dev::with_topic("t");
+    // With this much time for the stop, only the connection's idle timeout could end a wait for the client.
+    let mut dev = Dev::logging_disconnections("t", &[("QUIRE_BROKER_DRAIN_MS", "600000".as_ref())]);
     dev.home.stdout(&["produce", "t", "one"]);
+    dev.expect_connection_closed();
     let mut consume = dev.home.spawn(&["consume", "t", "--follow"]);
     assert_eq!(consume.line(), "one");
     consume.signal(Signal::KILL);
     consume.end();
-    let begun = Instant::now();
+
     let (_, last) = dev.stop();
-    assert!(last.contains("clean ("), "{last}");
-    assert!(begun.elapsed() < Duration::from_secs(8), "it waited for the killed client: {last}");
+    assert!(last.contains("clean (") && !last.contains("did not receive all their answers"), "{last}");
+    let ends = Vec::from_iter(last.lines().filter(|line| line.contains("client disconnected")));
+    assert!(matches!(ends[..], [end] if end.ends_with("reason=closed")), "{last}");
 }

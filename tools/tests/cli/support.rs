@@ -258,6 +258,29 @@ impl Dev {
         dev
     }
 
+    /// Like [`Dev::with_topic`], but the broker also logs why each native connection has ended.
+    pub fn logging_disconnections(topic: &str, environment: &[(&str, &Path)]) -> Dev {
+        let home = Home::new();
+        let logging =
+            ("RUST_LOG", Path::new("warn,openraft=off,quire_broker::listeners::native::connection=debug"));
+        let (broker, ready) = Dev::spawn_with(&home, &["--ephemeral"], &[environment, &[logging]].concat());
+        let mut dev = Dev { home, broker, ready };
+        dev.home.stdout(&["topic", "create", topic]);
+        dev.expect_connection_closed();
+        dev
+    }
+
+    /// Checks that the next connection to end was closed by its client, and was not left to time out.
+    pub fn expect_connection_closed(&mut self) {
+        loop {
+            let line = self.broker.error_line();
+            assert!(!line.is_empty(), "the broker has exited");
+            if line.contains("client disconnected") {
+                return assert!(line.contains("reason=closed by peer"), "{line}");
+            }
+        }
+    }
+
     pub fn with_partitions(topic: &str, partitions: &str) -> Dev {
         let dev = Dev::start();
         dev.create_topic(topic, partitions);

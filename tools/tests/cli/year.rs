@@ -113,7 +113,7 @@ fn departures_of(day: &Day, file: &Path) -> Events {
 
 #[test]
 #[ignore = "slow"]
-fn a_day_of_the_sample_replays_in_24_seconds_with_every_departure_in_its_time() {
+fn a_day_of_the_sample_replays_in_order_and_no_departure_comes_early() {
     let day =
         Day { date: "2013-01-09", next_date: "2013-01-10", midnight: 1_357_689_600_000, departures: 901 };
     check_replay(&sample_file(), 11_045, &day);
@@ -121,7 +121,7 @@ fn a_day_of_the_sample_replays_in_24_seconds_with_every_departure_in_its_time() 
 
 #[test]
 #[ignore = "slow; needs QUIRE_TEST_DATA"]
-fn a_day_of_the_year_replays_in_24_seconds_with_every_departure_in_its_time() {
+fn a_day_of_the_year_replays_in_order_and_no_departure_comes_early() {
     let day =
         Day { date: "2013-06-13", next_date: "2013-06-14", midnight: 1_371_081_600_000, departures: 851 };
     check_replay(&year_file(), YEAR_RECORDS, &day);
@@ -134,37 +134,27 @@ fn check_replay(file: &Path, records: u64, day: &Day) {
     let at_most = format!("at most {} records", day.departures);
     assert!(rehearsed.contains(&at_most) && rehearsed.contains("about 24.0 s"), "{rehearsed}");
 
+    let spawned = Instant::now();
     let mut replay = dev.home.spawn(&[&args[..], &["--json"]].concat());
-    let (mut departures, mut errors) = (Events::new(), Vec::new());
-    let mut start = None;
+    let mut departures = Events::new();
     loop {
         let line = replay.line();
         if line.is_empty() {
             break;
         }
-        let now = Instant::now();
         let record: Consumed = serde_json::from_str(&line).expect(&line);
         let value: serde_json::Value = serde_json::from_str(&record.value).expect(&line);
         departures.push((record.timestamp, flight_number(&value)));
-        let start = *start.get_or_insert(now);
-        // The day's first departure is at midnight, on the minute as all of them are.
-        let due = start + Duration::from_millis((record.timestamp - day.midnight) as u64) / 3600;
-        errors.push(now.max(due) - now.min(due));
+
+        // A busy machine can only delay a record. The benchmark `replay_pace` measures the delays.
+        let due = Duration::from_millis((record.timestamp - day.midnight) as u64) / 3600;
+        assert!(spawned.elapsed() >= due, "{line} came before {due:?}");
     }
-    let took = start.expect("there are departures").elapsed();
+
     let stderr = text(&replay.end().stderr);
-    errors.sort_unstable();
-    let p99 = errors[errors.len() * 99 / 100];
-    println!("{} departures in {took:?}, p99 of the pace {p99:?}; {stderr}", departures.len());
+    assert!(stderr.contains("stopped by --until; 23 h 59 min in "), "{stderr}");
     assert!(departures.is_sorted_by_key(|(at, _)| *at), "in the order of time, over all partitions");
     departures.sort_unstable();
     assert_eq!(departures.len(), day.departures);
     assert_eq!(departures, departures_of(day, file));
-    // 23 h 59 min at 3600 times the speed. Delays must not accumulate.
-    assert!(took >= Duration::from_millis(23_900) && took < Duration::from_millis(25_000), "{took:?}");
-    assert!(p99 < Duration::from_millis(250), "{p99:?}");
-    // The replay's own timer starts before the test reads the first line.
-    let reported = stderr.trim_end().rsplit_once("stopped by --until; 23 h 59 min in ").map(|(_, took)| took);
-    let reported = reported.and_then(|took| took.strip_suffix(" s")?.parse::<f64>().ok());
-    assert!(reported.is_some_and(|stderr| (23.9..25.0).contains(&stderr)), "{stderr}");
 }

@@ -114,7 +114,8 @@ async fn serve_connection(connection: Connection, address: SocketAddr, context: 
         }
     }
     session.stop_counting();
-    tracing::debug!(%address, "client disconnected");
+    let reason = connection.close_reason().map(tracing::field::display);
+    tracing::debug!(%address, reason, "client disconnected");
 }
 
 /// Closes a connection of a removed broker. The code is retriable, so that clients try their other addresses.

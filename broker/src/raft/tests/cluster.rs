@@ -1,7 +1,7 @@
 //! A three-node quorum under failures.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use openraft::async_runtime::watch::WatchReceiver as _;
@@ -13,6 +13,7 @@ use quire_host::metadata_log::{Metadata, ProposeError};
 use quire_protocol::{BrokerId, ErrorCode};
 use quire_storage::disk::Fault;
 use quire_test_support::HANG_TIMEOUT;
+use tokio::time::Instant;
 
 use super::mesh::{
     Cluster, Host, Mesh, create_request, create_with_retries, registration, steady_timing, test_timing,
@@ -243,18 +244,20 @@ async fn changes_are_made_once_over_a_network_that_loses_messages() {
     assert_eq!(cluster.topic_names(0).len(), 45);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_leader_that_resigns_hands_over_at_once() {
-    let cluster = Cluster::start(8, steady_timing()).await;
-    cluster.wait_for_same_image().await;
-    let begun = Instant::now();
-    cluster.nodes[0].resign(Duration::from_secs(5)).await;
-    let active = cluster.wait_for_controller(&[1, 2]).await;
-    // Another task deactivates the old controller, so its successor can be active first.
-    cluster.wait_until("the old controller is inactive", || !cluster.nodes[0].is_active()).await;
-    assert!(begun.elapsed() < cluster.timing.election_min, "the voters waited for an election timeout");
-    cluster.nodes[0].propose(create_request("flights")).await.expect("there is a leader");
-    cluster.nodes[active].close().await.expect("nothing failed");
+    Cluster::in_virtual_time(8, test_timing(), Duration::from_millis(300), async |cluster| {
+        cluster.wait_for_same_image().await;
+        let begun = Instant::now();
+        cluster.nodes[0].resign(Duration::from_secs(5)).await;
+        let active = cluster.wait_for_controller(&[1, 2]).await;
+        // Another task deactivates the old controller, so its successor can be active first.
+        cluster.wait_until("the old controller is inactive", || !cluster.nodes[0].is_active()).await;
+        assert!(begun.elapsed() < cluster.timing.election_min, "the voters waited for an election timeout");
+        cluster.nodes[0].propose(create_request("flights")).await.expect("there is a leader");
+        cluster.nodes[active].close().await.expect("nothing failed");
+    })
+    .await;
 }
 
 /// Sends `controller` one heartbeat, with the epoch and position that the node `of` knows.
@@ -361,7 +364,7 @@ async fn isolated_leader_rejects_heartbeats() {
 }
 
 /// The election has already waited for the old controller, so its session does not restart from zero.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn replaced_controller_is_fenced_one_session_after_its_last_message() {
     let timing = Timing {
         election_min: Duration::from_millis(700),
@@ -369,7 +372,7 @@ async fn replaced_controller_is_fenced_one_session_after_its_last_message() {
         ..test_timing()
     };
     let session = Duration::from_secs(2);
-    let mut cluster = Cluster::start_with_session(12, timing, session).await;
+    Cluster::in_virtual_time(12, timing, session, async |mut cluster| {
     let image = |cluster: &Cluster, at: usize| cluster.nodes[at].image();
     let is_fenced =
         |image: &Image| image.broker(BrokerId(1)).is_none_or(|broker| broker.state == BrokerState::Fenced);
@@ -391,6 +394,7 @@ async fn replaced_controller_is_fenced_one_session_after_its_last_message() {
     assert!(elected.elapsed() < session - Duration::from_millis(400), "{:?}", elected.elapsed());
     cluster.reopen(0).await;
     cluster.wait_for_same_image().await;
+    }).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -7,7 +7,7 @@ use quire_engine::controller::Request;
 use quire_host::metadata_log::{Metadata, ProposeError};
 use quire_protocol::BrokerId;
 
-use super::mesh::{Cluster, Host, create_with_retries, register_request, test_timing};
+use super::mesh::{Cluster, Host, Mesh, create_with_retries, register_request, test_timing};
 use crate::raft::RaftMetadata;
 use crate::raft::members::Change;
 
@@ -36,7 +36,7 @@ fn remove_request(position: usize) -> Request {
 }
 
 async fn five_node_cluster(seed: u64) -> Cluster {
-    let mut cluster = Cluster::start_with_session(seed, test_timing(), Duration::from_millis(200)).await;
+    let mut cluster = Cluster::start_on(Mesh::new(seed), test_timing(), Duration::from_millis(200)).await;
     for broker in [4, 5] {
         let host = Host::new(broker);
         let node = host.open(&cluster.mesh, test_timing()).await.expect("a formatted directory");

@@ -2,20 +2,22 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use quire_engine::controller::brokers::slowness::SlownessLimits;
 use quire_engine::controller::{CreateTopic, RegisterBroker, Request};
 use quire_engine::{Random, SplitMix64};
-use quire_host::clock::SystemClock;
 use quire_host::metadata_log::{Metadata, ProposeError};
 use quire_protocol::{BrokerId, limits};
 use quire_storage::disk::{CrashOptions, SimDisk, Survival};
 use quire_test_support::HANG_TIMEOUT;
+use tokio::time::Instant;
 
 use super::delayed_disk::{Delayed, SyncDelay};
+use super::virtual_time::TokioClock;
+use crate::raft::journal::JournalHandle;
 use crate::raft::{
     Member, RaftMetadata, RaftMetadataOptions, RaftOpenError, Timing, Transport, TransportError,
     format_directory,
@@ -52,6 +54,10 @@ impl Mesh {
 
     fn lock_state(&self) -> MutexGuard<'_, State> {
         self.state.lock().expect("the lock is not poisoned")
+    }
+
+    pub(super) fn journals(&self) -> Vec<JournalHandle> {
+        self.lock_state().nodes.values().map(|metadata| metadata.node.journal.clone()).collect()
     }
 
     pub(super) fn set_loss(&self, percent: u64) {
@@ -155,7 +161,7 @@ impl Host {
         let opened = RaftMetadata::open(RaftMetadataOptions {
             disk: Arc::new(Delayed { inner: self.disk.clone(), delay: self.sync_delay.clone() }),
             dir: super::metadata_dir(),
-            clock: Arc::new(SystemClock::new()),
+            clock: Arc::new(TokioClock::new()),
             seed: self.broker.into(),
             member: self.member(),
             transport: Arc::new(port),
@@ -205,12 +211,11 @@ pub(super) struct Cluster {
 
 impl Cluster {
     pub(super) async fn start(seed: u64, timing: Timing) -> Cluster {
-        Cluster::start_with_session(seed, timing, Duration::from_millis(300)).await
+        Cluster::start_on(Mesh::new(seed), timing, Duration::from_millis(300)).await
     }
 
     /// Starts the cluster with this broker session timeout.
-    pub(super) async fn start_with_session(seed: u64, timing: Timing, session: Duration) -> Cluster {
-        let mesh = Mesh::new(seed);
+    pub(super) async fn start_on(mesh: Mesh, timing: Timing, session: Duration) -> Cluster {
         let hosts: Vec<_> = (1..=3).map(Host::new).collect();
         let mut nodes = Vec::new();
         for host in &hosts {
@@ -234,6 +239,20 @@ impl Cluster {
         };
         cluster.wait_until("all vote", || cluster.nodes.iter().all(is_whole)).await;
         cluster
+    }
+
+    /// Starts the cluster and runs a test with it, both in virtual time. The test's runtime must be paused.
+    pub(super) async fn in_virtual_time(
+        seed: u64,
+        timing: Timing,
+        session: Duration,
+        test: impl AsyncFnOnce(Cluster),
+    ) {
+        let mesh = Mesh::new(seed);
+        super::virtual_time::run(&mesh, async {
+            test(Cluster::start_on(mesh.clone(), timing, session).await).await
+        })
+        .await;
     }
 
     pub(super) async fn wait_until(&self, what: &str, mut is_so: impl FnMut() -> bool) {

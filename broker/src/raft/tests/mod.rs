@@ -8,6 +8,7 @@ mod members;
 mod mesh;
 mod slow;
 mod storage;
+mod virtual_time;
 
 use std::path::{Path, PathBuf};
 
