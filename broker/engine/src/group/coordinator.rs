@@ -137,13 +137,19 @@ impl StateMachine for GroupMachine {
         self.sessions.clear();
         for (id, group) in &self.groups.groups {
             self.sessions.start(now.time, id, group);
-            self.holds.restart(now.time, id, Some(group), &self.groups.topics);
+            self.holds.on_loaded(now.time, id, group, &self.groups.topics);
         }
         let classic = self.groups.groups.iter().filter(|(_, group)| group.classic_protocol().is_some());
         let classic: Vec<Arc<str>> = classic.map(|(id, _)| id.clone()).collect();
         for group in classic {
             let outcome = self.classic.restart_timers(&mut self.groups, now, &group);
             self.emit_classic_output(now, &group, None, outcome, output);
+        }
+        for group in Vec::from_iter(self.groups.ids().filter(|id| self.holds.is_waiting(id)).cloned()) {
+            let records = self.groups.revoke_again(now.wall, &group);
+            if !records.is_empty() {
+                self.append_with_rebalance(now, &group, records, output);
+            }
         }
         for (group, starts) in recreated {
             self.follow_recreation(now, &group, starts, output);

@@ -11,7 +11,8 @@
 //! Members see only ordinary rebalances, so none gets an error that it could treat as fatal, and their commits on revocation count. The
 //! coordinator removes the withheld partitions from its own targets, and from the assignment that a classic leader sends.
 //!
-//! Each step is one append, so a new coordinator continues from the stored phase. `hold_timers` decides when a step is due.
+//! Each step is one append, so a new coordinator continues from the stored phase. Only if members have got moved partitions back does it
+//! return to `Revoking`, because the log does not say whether they have fetched the new offsets. `hold_timers` decides when a step is due.
 //! `stale_commits` protects the new offsets, and `first_offsets` the partitions that have none.
 
 use std::collections::BTreeSet;
@@ -146,6 +147,25 @@ impl Groups {
         change.finish()
     }
 
+    /// Takes a written reset's partitions from Kafka's members once more, so that they fetch the offsets from this coordinator. The offsets
+    /// stay as they are. Returns no records if no such member has a moved partition. The caller must rebalance a classic group.
+    pub(super) fn revoke_again(&mut self, now: Timestamp, group: &Arc<str>) -> Vec<Record> {
+        let Some(state) = self.group(group) else { return Vec::new() };
+        let Some(hold) = state.hold.as_deref().filter(|hold| hold.phase == HoldPhase::Assigning) else {
+            return Vec::new();
+        };
+        let assigned = state.assigned_to_kafka_members(&self.topics);
+        if !hold.written_partitions().any(|id| assigned.contains(&id)) {
+            return Vec::new();
+        }
+
+        let hold = Hold { phase: HoldPhase::Revoking, ..hold.clone() };
+        let mut change = GroupUpdate::of(self, group, now);
+        change.put_hold(Some(hold));
+        change.reassign();
+        change.finish()
+    }
+
     /// Ends the phase `Assigning`.
     pub(super) fn finish_assigning(&mut self, now: Timestamp, group: &Arc<str>) -> Vec<Record> {
         let mut change = GroupUpdate::of(self, group, now);
@@ -159,6 +179,11 @@ impl Hold {
     pub fn pending_reset(&self) -> Option<&LiveReset> {
         self.reset.as_ref().filter(|reset| !reset.is_applied)
     }
+
+    /// Returns the partitions of the reset, once its offsets are written.
+    pub(super) fn written_partitions(&self) -> impl Iterator<Item = TopicPartition> {
+        self.reset.iter().filter(|reset| reset.is_applied).flat_map(|reset| reset.positions.keys().copied())
+    }
 }
 
 impl Group {
@@ -169,8 +194,7 @@ impl Group {
     /// Returns whether no member may get this partition.
     pub(super) fn withholds(&self, partition: &TopicPartition) -> bool {
         self.hold.as_ref().filter(|_| self.is_withholding()).is_some_and(|hold| {
-            hold.pause.is_some()
-                || hold.pending_reset().is_some_and(|it| it.positions.contains_key(partition))
+            hold.pause.is_some() || hold.reset.as_ref().is_some_and(|it| it.positions.contains_key(partition))
         })
     }
 

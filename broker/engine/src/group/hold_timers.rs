@@ -73,10 +73,18 @@ impl HoldTimers {
         if let Some(group) = group
             && group.hold.as_ref().is_some_and(|hold| hold.phase != HoldPhase::Paused)
         {
-            // After a load, an assigned partition counts as fetched, because its member would not fetch again.
             unfetched.extend(group.moved_without_member(topics));
             self.groups.insert(id.clone(), HoldProgress { due: now, unfetched, ..HoldProgress::default() });
             self.due.insert((now, id.clone()));
+        }
+    }
+
+    /// Like [`HoldTimers::restart`], for a new coordinator. It cannot know which members have fetched, so every moved partition counts as
+    /// unfetched.
+    pub(super) fn on_loaded(&mut self, now: Time, id: &Arc<str>, group: &Group, topics: &Topics) {
+        self.restart(now, id, Some(group), topics);
+        if let Some((progress, hold)) = self.groups.get_mut(id).zip(group.hold.as_ref()) {
+            progress.unfetched.extend(hold.written_partitions());
         }
     }
 
@@ -204,12 +212,14 @@ impl HoldTimers {
 }
 
 impl HoldProgress {
-    /// Returns the classic members that may not have applied the assignment that a pending reset has sent them.
+    /// Returns the classic members that may not have applied the assignment that a reset has sent them.
     ///
     /// kafka-python 3 discards an assignment that arrives between two polls, and joins again. If it then got its partitions back, it would
     /// keep its old positions. It sends no heartbeat until it has accepted an assignment.
     fn unconfirmed<'a>(&'a self, group: &'a Group) -> impl Iterator<Item = &'a Arc<str>> {
-        let has_reset = group.hold.as_ref().is_some_and(|hold| hold.pending_reset().is_some());
+        let has_reset = group.hold.as_ref().is_some_and(|hold| {
+            hold.pending_reset().is_some() || (hold.phase == HoldPhase::Revoking && hold.pause.is_none())
+        });
         let is_needed = has_reset && !mutant::is_on(Mutant::SyncBeforeReset);
         self.synced
             .difference(&self.confirmed)

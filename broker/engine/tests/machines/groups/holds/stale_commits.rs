@@ -206,11 +206,48 @@ fn a_reset_that_ends_without_a_fetch_names_its_partitions_until_the_next_one() {
     assert_eq!(service.classic.rig.describe().unfetched.len(), 0);
 }
 
+/// The new coordinator cannot tell a late commit from that of a member which has fetched.
 #[test]
-fn a_new_coordinator_stores_the_commits_of_a_member_that_has_fetched() {
-    let mut service = Service::revoked();
+fn a_new_coordinator_makes_the_member_fetch_again_before_its_commits_count() {
+    for coordinators in 1..=2 {
+        let mut service = Service::revoked();
+        service.rebalance();
+        let undo = service.classic.rig.describe().last_reset;
+        for _ in 0..coordinators {
+            service.classic.rig.become_leader();
+            assert_eq!(service.commit(81)[0], 10);
+        }
+        assert_eq!(service.classic.rig.phase(), Some(HoldPhase::Revoking));
+
+        service.rebalance();
+        service.rebalance();
+        assert_eq!(service.commit(82), [10, 82]);
+        service.fetch();
+        assert_eq!(service.commit(11), [11, 11]);
+        let described = service.classic.rig.describe();
+        assert_eq!(
+            (service.classic.rig.phase(), described.unfetched.len(), described.last_reset),
+            (None, 0, undo)
+        );
+    }
+}
+
+#[test]
+fn a_new_coordinator_keeps_the_offsets_that_were_committed_after_a_reset() {
+    let mut service = Service::start();
+    service.classic.rig.hold(live_reset(1, 0..2, 10));
     service.rebalance();
-    service.fetch();
+    service.rebalance();
+    let first = FetchOffsets {
+        group: GROUP.into(),
+        partitions: Some(vec![partition("a", 0)]),
+        fetcher: Some(service.fetcher()),
+    };
+    service.classic.rig.request(Request::FetchOffsets(first)).expect("it succeeds");
+    assert_eq!(service.commit(15), [15, 10]);
+
     service.classic.rig.become_leader();
-    assert_eq!(service.commit(11), [11, 11]);
+    service.rebalance();
+    service.rebalance();
+    assert_eq!(service.commit(81), [15, 10]);
 }
