@@ -401,6 +401,22 @@ tests:
         eval_time: 4m
         exp_samples: [{labels: "{}", value: 1}]
 
+  # Retention has deleted records that one of two groups has not processed.
+  - interval: 1m
+    input_series:
+      - series: 'quire_replica_high_watermark{job="quire",instance="one",topic="mails",partition="0"}'
+        values: 1000x5
+      - series: 'quire_replica_start_offset{job="quire",instance="one",topic="mails",partition="0"}'
+        values: 700x5
+      - series: 'quire_group_committed_offset{job="quire",instance="two",group="mailers",topic="mails",partition="0"}'
+        values: 100x5
+      - series: 'quire_group_committed_offset{job="quire",instance="two",group="billing",topic="mails",partition="0"}'
+        values: 900x5
+    promql_expr_test:
+      - expr: sum by (group) (group_partition:quire_lag_records:max)
+        eval_time: 4m
+        exp_samples: [{labels: '{group="mailers"}', value: 300}, {labels: '{group="billing"}', value: 100}]
+
   - interval: 1m
     input_series:
       - series: 'quire_share_given_up_age_seconds{job="quire",instance="one",group="mailers",topic="mails"}'

@@ -8,12 +8,19 @@ groups:
         expr: max by (job, namespace, topic, partition) (quire_replica_high_watermark)
       - record: group_partition:quire_committed_offset:max
         expr: max by (job, namespace, group, topic, partition) (quire_group_committed_offset)
+      - record: partition:quire_start_offset:max
+        expr: max by (job, namespace, topic, partition) (quire_replica_start_offset)
       # A share group can have finished records after its start offset.
+      - record: group_partition:quire_processed_offset:max
+        expr: >-
+          max by (job, namespace, group, topic, partition) (
+          quire_group_committed_offset + quire_share_finished_records or quire_group_committed_offset)
+      # Deleted records are no lag, so a group that is behind the log start counts from there.
       - record: group_partition:quire_lag_records:max
         expr: >-
-          clamp_min(partition:quire_high_watermark:max
-          - on (job, namespace, topic, partition) group_right () max by (job, namespace, group, topic, partition) (
-          quire_group_committed_offset + quire_share_finished_records or quire_group_committed_offset), 0)
+          clamp_min(partition:quire_high_watermark:max - on (job, namespace, topic, partition) group_right () (
+          (partition:quire_start_offset:max > on (job, namespace, topic, partition) group_right ()
+          group_partition:quire_processed_offset:max) or group_partition:quire_processed_offset:max), 0)
       # How long producers take to write that many records. Absent while they write nothing.
       - record: group_partition:quire_lag_seconds:estimate
         expr: >-
@@ -28,7 +35,7 @@ groups:
       - record: group_partition:quire_retention_margin_records:min
         expr: >-
           group_partition:quire_committed_offset:max
-          - on (job, namespace, topic, partition) group_left () max by (job, namespace, topic, partition) (quire_replica_start_offset)
+          - on (job, namespace, topic, partition) group_left () partition:quire_start_offset:max
       # Brokers are scraped at different moments, so this is exact only to the records of one scrape interval.
       - record: replica:quire_lag_records:max
         expr: >-

@@ -13,8 +13,8 @@ use quire_engine::group::description::GroupOffsets;
 use quire_host::clock::Clock;
 use quire_protocol::quota::QuotaKind;
 use quire_protocol::{Timestamp, limits};
+use quire_shard::PartitionHandle;
 use quire_shard::PartitionState;
-use quire_storage::LogReader;
 
 use crate::findings::Finding;
 use crate::handlers::context::Context;
@@ -335,20 +335,24 @@ fn write_replica_metrics(page: &mut Page, context: &Context, image: &Image) {
     let all = context.partitions.open_handles();
     let mut named: Vec<_> = all
         .iter()
-        .filter_map(|it| Some((&image.topic(it.id().topic)?.name, it.id().partition, it.reader())))
+        .filter_map(|it| Some((&image.topic(it.id().topic)?.name, it.id().partition, it)))
         .collect();
     // Sorted, so that each scrape omits the same series when there are too many.
     named.sort_unstable_by_key(|(topic, partition, _)| (*topic, *partition));
-    let mut each = |name, help, value: fn(&LogReader) -> u64| {
+    let mut each = |name, help, value: fn(&PartitionHandle) -> u64| {
         let mut family = page.add_family(name, help);
         for (topic, partition, log) in &named {
             family.add(&[("topic", topic), ("partition", partition)], value(log));
         }
     };
-    each("quire_replica_start_offset", "A replica's log start offset.", |log| log.log_start().0);
-    each("quire_replica_high_watermark", "A replica's high watermark.", |log| log.high_watermark().0);
-    each("quire_replica_end_offset", "A replica's log end offset.", |log| log.end_offset().0);
-    each("quire_replica_bytes", "A replica's size.", LogReader::size_bytes);
+    each(
+        "quire_replica_start_offset",
+        "A replica's log start offset. With an archive, it is that of the oldest archived record.",
+        |it| it.log_start().0,
+    );
+    each("quire_replica_high_watermark", "A replica's high watermark.", |it| it.reader().high_watermark().0);
+    each("quire_replica_end_offset", "A replica's log end offset.", |it| it.reader().end_offset().0);
+    each("quire_replica_bytes", "A replica's size.", |it| it.reader().size_bytes());
     let most = all.iter().map(|replica| replica.reader().segment_count()).max().unwrap_or(0);
     page.add_scalar(
         "quire_log_segments_max",

@@ -229,6 +229,9 @@ async fn every_read_and_lookup_has_the_result_that_it_had_before_archiving() -> 
     let admin = setup.broker.broker.admin_address().context("it listens")?;
     let is_lag = |line: &str| line.starts_with("quire_group_lag_records{") && line.ends_with(" 76");
     wait_until("the lag", async || Ok(http_get(admin, "/metrics", 200).await?.lines().any(is_lag))).await?;
+    // The alerts compare the group's offset with the log start, and must not report archived records as deleted.
+    let start = format!("quire_replica_start_offset{{topic=\"{TOPIC}\",partition=\"0\"}} 0");
+    assert!(http_get(admin, "/metrics", 200).await?.lines().any(|line| line == start));
 
     // A trim may end inside an archived batch.
     assert_eq!(setup.kafka.delete_records(TOPIC, &[(0, 6)]).await?, [(0, 6)]);
