@@ -15,6 +15,8 @@ use crate::health_checks::Check;
 const STALL_TIME: Duration = Duration::from_secs(60);
 /// While other replicas catch up, a replica may only be waiting for its turn on the link.
 const STALL_TIME_AMONG_OTHERS: Duration = Duration::from_secs(600);
+/// A replica that copies records falls behind if its lag has not shrunk in this time. A shorter time would report each burst of writes.
+const TREND_TIME: Duration = Duration::from_secs(600);
 const NAMED_MAX: usize = 5;
 
 /// The progress of the replicas that are out of sync.
@@ -23,6 +25,16 @@ pub(super) struct StalledReplicas {
     /// Each replica's log end, and the time when that end was first seen.
     ends: BTreeMap<TopicPartition, (Offset, Time)>,
     last_progress: Option<Time>,
+    lags: BTreeMap<TopicPartition, LagSample>,
+}
+
+/// A replica's lag, sampled once in each [`TREND_TIME`].
+#[derive(Clone, Copy)]
+struct LagSample {
+    lag: u64,
+    at: Time,
+    /// Whether the lag is at least that of the previous sample.
+    has_grown: bool,
 }
 
 impl StalledReplicas {
@@ -40,7 +52,12 @@ impl StalledReplicas {
         });
 
         let stalled = self.find_stalled(now, behind.iter().map(|log| (log.id(), log.reader().end_offset())));
-        let findings = Vec::from_iter(describe(broker, image, &stalled));
+        let losing = self.find_falling_behind(now, behind.iter().map(|log| (log.id(), log.follower_lag())));
+        let finding = match stalled.is_empty() {
+            false => describe(broker, image, &stalled, "made no progress", STALL_TIME),
+            true => describe(broker, image, &losing, "came no closer to the leader", TREND_TIME),
+        };
+        let findings = Vec::from_iter(finding);
         context.cluster.findings.report(Reporter::StalledReplicas, findings);
     }
 
@@ -70,9 +87,37 @@ impl StalledReplicas {
             .map(|(id, _)| *id)
             .collect()
     }
+
+    /// Records the lags of all replicas that are out of sync, and returns those that copy more slowly than records arrive.
+    fn find_falling_behind(
+        &mut self,
+        now: Time,
+        lags: impl Iterator<Item = (TopicPartition, u64)>,
+    ) -> Vec<TopicPartition> {
+        let before = std::mem::take(&mut self.lags);
+        let mut losing = Vec::new();
+        for (id, lag) in lags.filter(|(_, lag)| *lag > 0) {
+            let sample = match before.get(&id) {
+                Some(last) if now.since(last.at) < TREND_TIME => *last,
+                Some(last) => LagSample { lag, at: now, has_grown: lag >= last.lag },
+                None => LagSample { lag, at: now, has_grown: false },
+            };
+            if sample.has_grown && lag >= sample.lag {
+                losing.push(id);
+            }
+            self.lags.insert(id, sample);
+        }
+        losing
+    }
 }
 
-fn describe(broker: BrokerId, image: &Image, stalled: &[TopicPartition]) -> Option<Finding> {
+fn describe(
+    broker: BrokerId,
+    image: &Image,
+    stalled: &[TopicPartition],
+    what: &str,
+    time: Duration,
+) -> Option<Finding> {
     if stalled.is_empty() {
         return None;
     }
@@ -84,10 +129,10 @@ fn describe(broker: BrokerId, image: &Image, stalled: &[TopicPartition]) -> Opti
     Some(Finding {
         summary: format!("replicas on broker {broker} do not catch up"),
         detail: sentence!(
-            "{} made no progress in {} or more; check the topic's catch.up.bytes.per.second with '{}', and the logs of this broker \
+            "{} {what} in {} or more; check the topic's catch.up.bytes.per.second with '{}', and the logs of this broker \
              and the leaders. If they show no cause, restart broker {broker}",
             named.join(", "),
-            RoundedDuration(STALL_TIME),
+            RoundedDuration(time),
             command!("topic describe TOPIC")
         ),
         check: Check::ReplicasStalled,
@@ -120,6 +165,29 @@ mod tests {
             (65, &[6], &[]),
             (125, &[6], &[0]),
         ]);
+    }
+
+    #[test]
+    fn a_replica_falls_behind_while_its_lag_does_not_shrink() {
+        let id = TopicPartition { topic: TopicId([1; 16]), partition: PartitionIndex(0) };
+        let mut replicas = StalledReplicas::default();
+        for (second, lag, is_losing) in [
+            (0, 100, false),
+            (599, 5000, false),
+            (600, 5000, true),
+            (700, 5100, true),
+            // The lag is still far above the first, but the replica gains now.
+            (800, 4900, false),
+            (1200, 4000, false),
+            (1300, 4500, false),
+            (1800, 4500, true),
+            (1801, 0, false),
+            (2500, 9000, false),
+        ] {
+            let now = Time::after_origin(Duration::from_secs(second));
+            let losing = replicas.find_falling_behind(now, [(id, lag)].into_iter());
+            assert_eq!(losing == [id], is_losing, "at {second} s");
+        }
     }
 
     #[test]

@@ -266,6 +266,9 @@ impl FollowerRole {
             }
             LeaderMessage::Frames { high_watermark, log_start, .. } => {
                 if self.follower.is_fetching() {
+                    if !self.is_in_sync {
+                        core.shared.set_leader_high_watermark(high_watermark);
+                    }
                     self.queued.extend(frames.0);
                     self.watermarks = Some((high_watermark, log_start));
                 }

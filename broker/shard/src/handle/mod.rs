@@ -6,7 +6,7 @@ pub(crate) mod request;
 
 use std::fmt;
 use std::io;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering, fence};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering, fence};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -168,6 +168,8 @@ pub struct SharedPartition {
     is_missing: AtomicBool,
     /// The last leader epoch in which this process found its replica elected.
     elected_in: AtomicU32,
+    /// The last high watermark that a leader has sent to this replica while it was out of sync.
+    leader_high_watermark: AtomicU64,
     pub(crate) last_survey: LastSurvey,
     pub(crate) unseen_epochs: UnseenEpochs,
     holes: ArcSwap<Holes>,
@@ -190,6 +192,11 @@ impl PartitionHandle {
     /// Returns the partition's id.
     pub fn id(&self) -> TopicPartition {
         self.0.id
+    }
+
+    /// Returns how many committed offsets a replica that is out of sync lacks, as of its leader's last message.
+    pub fn follower_lag(&self) -> u64 {
+        self.0.leader_high_watermark.load(Ordering::Relaxed).saturating_sub(self.reader().end_offset().0)
     }
 
     /// Returns a reader that bypasses the shard.
@@ -430,6 +437,7 @@ impl SharedPartition {
             is_suspect: AtomicBool::new(false),
             is_missing: AtomicBool::new(false),
             elected_in: AtomicU32::new(0),
+            leader_high_watermark: AtomicU64::new(0),
             last_survey: LastSurvey::default(),
             unseen_epochs: UnseenEpochs::default(),
             holes: ArcSwap::default(),
@@ -497,6 +505,10 @@ impl SharedPartition {
     pub(crate) fn accept_election(&self, assignment: &Assignment) -> bool {
         let before = self.elected_in.fetch_max(assignment.leader_epoch.0, Ordering::AcqRel);
         assignment.election == Election::Unclean && before < assignment.leader_epoch.0
+    }
+
+    pub(crate) fn set_leader_high_watermark(&self, high_watermark: Offset) {
+        self.leader_high_watermark.store(high_watermark.0, Ordering::Relaxed);
     }
 
     /// Returns the topic's name, or an empty string if none was set.
