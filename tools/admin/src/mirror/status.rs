@@ -29,7 +29,7 @@ const OFFSETS_WAIT_MAX: Duration = Duration::from_secs(60);
 LAG counts the offsets that are left to copy, and BEHIND is the time since the copy was last complete.
 With a Quire source, the first lines say how much a failover would lose.
 Without topics, --wait also waits for the first copy of the groups' offsets. If that copy fails, the wait ends after a minute.
-The command exits with 1 if a partition is halted.
+The command exits with 1 after such a wait, and if a partition is halted.
 
 Examples:
   quire mirror status
@@ -70,7 +70,14 @@ pub(super) async fn run(client: &Client, args: &StatusArgs) -> Result<Exit, Fail
         output::print(&format!("{}{table}{}", format_sources(&topics), format_problems(&topics, palette)))?;
         next_step(state).iter().for_each(|step| output::note(step));
     }
-    Ok(if state == CopyState::Halted { Exit::Failed } else { Exit::Done })
+
+    let has_waited_in_vain =
+        args.wait && selection == TopicSelection::All && topics.iter().any(awaits_offsets);
+    Ok(if state == CopyState::Halted || (state == CopyState::CaughtUp && has_waited_in_vain) {
+        Exit::Failed
+    } else {
+        Exit::Done
+    })
 }
 
 async fn wait_caught_up(
