@@ -203,6 +203,27 @@ fn a_letter_is_sent_once_unless_its_group_is_reset() {
 }
 
 #[test]
+fn sent_letters_stay_sent_when_an_undeletion_renames_their_topic() {
+    let dev = dev_with_dead(&["a", "b"].map(|name| dead_letter(name, "orders", 0, "e")));
+    let run = |line: &str| dev.home.stdout(&words(line));
+    run("replay dead --to-origin --key b");
+    run("topic delete dead --yes");
+    dev.create_topic("dead", "1");
+    produce_dead(&dev, &["c", "d"].map(|name| dead_letter(name, "orders", 0, "e")));
+    run("replay dead --to-origin --key c");
+
+    let undeleted = dev.home.json(&words("topic undelete dead --set-aside --json"));
+    let newer = undeleted[0]["set_aside"]["name"].as_str().expect("the newer topic has another name");
+    run(&format!("replay {newer} --to-origin"));
+    assert_eq!(values(&dev), "b c d");
+
+    run("topic delete dead --yes");
+    run("topic undelete dead --as older");
+    run("replay older --to-origin");
+    assert_eq!(values(&dev), "b c d a");
+}
+
+#[test]
 fn a_range_of_time_leaves_the_letters_between_its_records_outstanding() {
     let letters = [("a", 1000), ("b", 1_900_000_000), ("c", 2000)].map(|(name, timestamp)| {
         let mut letter = dead_letter(name, "orders", 0, "e");

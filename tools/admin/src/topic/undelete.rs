@@ -111,6 +111,8 @@ pub(super) async fn run(client: &Client, args: &UndeleteArgs) -> Result<(), Fail
         output::note(&format!("consumers read the topic only if they subscribe to \"{}\"", topic.name));
         warnings.extend(undeletion::list_groups_behind(&admin, &topic).await);
     }
+    let former_name = if args.new_name.is_some() { old_name } else { &topic.name };
+    warnings.extend(undeletion::move_sent_letters(&admin, former_name, &topic, undeleted).await);
     let set_aside = describe_newcomer(&admin, undeleted).await;
     if args.output.json {
         let topic = admin.describe_topic(&topic.name).await.unwrap_or(topic);

@@ -4,11 +4,13 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quire_client::{Admin, DeletedTopic, GroupReport, GroupState, TopicDescription, UndeletedTopic};
+use quire_protocol::sent_letters::POOL_TOPIC_SUFFIX;
 use quire_protocol::{CollectBTree, SET_ASIDE_INFIX, limits};
 use tokio::time::{Instant, sleep};
 
 use super::readers::{ReaderNotes, is_unmovable};
 use crate::advice;
+use crate::group::outstanding::is_dead_letter_topic;
 use crate::offset_list::OffsetList;
 use crate::output::{counted, one_line};
 use crate::time;
@@ -65,6 +67,56 @@ pub fn list_topic_warnings(topic: &TopicDescription, undeletion: Option<&Undelet
         ));
     }
     warnings
+}
+
+/// Lets the progress of a dead-letter topic follow its new name. That is the undeleted topic, or the one that was set aside for it.
+/// Returns a warning if that fails, because letters that were sent back would then count as outstanding again.
+pub async fn move_sent_letters(
+    admin: &Admin,
+    old_name: &str,
+    topic: &TopicDescription,
+    undeleted: Option<&UndeletedTopic>,
+) -> Vec<String> {
+    let set_aside = undeleted.and_then(|undeleted| undeleted.set_aside.as_deref());
+    let renamed = set_aside.unwrap_or(&topic.name);
+    if renamed == old_name {
+        return Vec::new();
+    }
+
+    match copy_sent_letters(admin, old_name, renamed).await {
+        Ok(()) => Vec::new(),
+        // Most topics have no letters, and a refusal does not say whether the group exists.
+        Err(_) if !is_dead_letter_topic(topic, |_| true) && !old_name.ends_with(POOL_TOPIC_SUFFIX) => {
+            Vec::new()
+        }
+        Err(error) => vec![format!(
+            "dead letters in {} that were sent back may count as outstanding again ({}); check them before you send any: {}",
+            one_line(renamed),
+            one_line(&error.to_string()),
+            advice!("replay {} --to-origin --dry-run", renamed)
+        )],
+    }
+}
+
+/// Leaves partitions alone that have progress under the new name, so it can be repeated.
+async fn copy_sent_letters(admin: &Admin, old_name: &str, name: &str) -> Result<(), quire_client::Error> {
+    let topic = admin.describe_topic_metadata(name).await?;
+    let mut former = topic.clone();
+    old_name.clone_into(&mut former.name);
+    let sent = admin.sent_letters(&former).await?;
+    if sent.is_empty() {
+        return Ok(());
+    }
+
+    let member = admin.join_sent_letters(&topic).await?;
+    let outcome = async {
+        let present = admin.sent_letters(&topic).await?;
+        let missing = sent.iter().filter(|(partition, _)| !present.contains_key(partition));
+        member.commit(&Vec::from_iter(missing.map(|(partition, sent)| (*partition, sent)))).await
+    };
+    let outcome = outcome.await;
+    member.leave().await;
+    outcome
 }
 
 /// Waits until the topic's running groups have its partitions, and returns the warnings about them.

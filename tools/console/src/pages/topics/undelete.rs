@@ -214,6 +214,8 @@ impl Change for UndeleteTopic {
         let mut sentences = vec![format!("Undeleted topic {}", topic.name)];
         sentences.extend(undeletion::list_topic_warnings(&topic, undeleted.as_ref()));
         sentences.extend(undeletion::wait_for_groups(&admin, &topic).await.sentences);
+        sentences
+            .extend(undeletion::move_sent_letters(&admin, &deleted.name, &topic, undeleted.as_ref()).await);
 
         // This page shows the replay of the newer topic.
         let has_newcomer = undeleted.is_some_and(|undeleted| undeleted.set_aside.is_some());
