@@ -21,7 +21,7 @@ x-environment: &environment
   QUIRE_JOIN_SECRET: ${QUIRE_JOIN_SECRET:?set it to 32 or more random characters}
   QUIRE_KAFKA_LISTEN: host=0.0.0.0:9092,network=0.0.0.0:19092
   QUIRE_KAFKA_SECURITY: host=plaintext,network=plaintext
-  # Optional: the bucket of docs/archive.md. The keys have names of their own, so that your shell's AWS keys are not passed on.
+  # Optional: the bucket of docs/backups.md. The keys have names of their own, so that your shell's AWS keys are not passed on.
   QUIRE_ARCHIVE_URL: ${QUIRE_ARCHIVE_URL:-}
   QUIRE_ARCHIVE_ENDPOINT: ${QUIRE_ARCHIVE_ENDPOINT:-}
   QUIRE_ARCHIVE_REGION: ${QUIRE_ARCHIVE_REGION:-}
