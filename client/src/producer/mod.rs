@@ -241,6 +241,8 @@ impl ProducerBuilder {
 /// Records of one partition are appended in the order enqueued. Retriable errors are retried until the
 /// delivery timeout, across leader changes, without duplicates ([`ProducerBuilder::idempotent`]). A record
 /// that timed out was appended once or not at all.
+/// Later batches of its partition fail too if the producer cannot find out whether they were appended, because sending them again
+/// could create duplicates.
 ///
 /// Dropping the last clone fails unacknowledged records with [`SendError::Closed`], logs a warning, and counts them in
 /// [`Client::discarded_records`]. Await [`Producer::flush`] or [`Producer::close`] first.

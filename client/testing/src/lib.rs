@@ -15,6 +15,15 @@
 //!
 //! It is the real broker, with TLS and synced writes, in a temporary folder and on loopback ports that the system picks. It reads
 //! and writes no profile, and ignores the `QUIRE_` and `OTEL_` variables. Brokers share nothing, so tests can run side by side.
+//!
+//! In a debug build, the broker's Raft library validates its state many times a second, even while the broker is idle. If your tests run
+//! dozens of brokers at once, turn the validation off in your workspace's `Cargo.toml`:
+//!
+//! ```toml
+//! [profile.dev.package]
+//! openraft = { debug-assertions = false }
+//! validit = { debug-assertions = false }
+//! ```
 #![forbid(unsafe_code)]
 
 mod broker_thread;

@@ -1,4 +1,4 @@
-//! Runs every way to consume through the same ordinary situations. docs/streams.md has the table, and the reasons for its differences.
+//! Runs every way to consume through the same ordinary situations. docs/rust.md has the table, and the reasons for its differences.
 
 use std::time::Duration;
 

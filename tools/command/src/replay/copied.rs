@@ -4,6 +4,10 @@
 //! and a record that timed out may have been appended.
 //!
 //! Compaction removes copies, so in a compacted topic each key's newest copy also stands for the key's earlier records.
+//! A key with records in several source partitions can then be sent again, and still ends at its newest value.
+//!
+//! A copy that fits the destination only without those headers cannot be recognized. A rejected record arrives after the later
+//! records that were accepted.
 
 use std::collections::{HashMap, HashSet};
 use std::fmt;

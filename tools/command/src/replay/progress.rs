@@ -2,6 +2,7 @@
 //!
 //! A letter counts as sent once its origin has acknowledged it. So a run that is killed repeats the letters since its last commit,
 //! and loses none. The run is the only member of the topic's [group](quire_protocol::sent_letters), which keeps a second run out.
+//! After a kill, the next run can start 10 s later. The group stores about 1,000 ranges of sent letters for each partition.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

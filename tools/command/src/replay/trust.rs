@@ -3,6 +3,9 @@
 //! Any writer of a dead-letter topic chooses the headers of its records, and a replay writes with the operator's permissions. So
 //! the headers alone count only if all those writers could write to the origin themselves. Earlier writers and those of a mirror's
 //! source are unknown, so the replay still warns of each letter that matches no original.
+//!
+//! Otherwise a letter must have the key and value of its original. Without a copy or an original, its group must read the origin's
+//! partition, and send its letters to this topic.
 
 use std::collections::{BTreeSet, HashMap};
 
