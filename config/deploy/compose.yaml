@@ -1,10 +1,13 @@
-# Three brokers on one machine, for development. docs/containers.md describes them.
+# Three brokers on one machine, for development. docs/deploying.md describes them.
 #
 #   export QUIRE_JOIN_SECRET=$(openssl rand -hex 32)
 #   docker compose --file config/deploy/compose.yaml up --detach
 #
 # Kafka's clients on the host use 127.0.0.1:9092, and those in other services use quire-1:19092. These listeners have no
 # encryption and no login: everybody who reaches one is an administrator.
+#
+# With podman's netavark 1.4, name lookups can time out for half a minute after a container starts or stops, because the bridge's
+# MAC address changes. To prevent that, set its current address: ip link set BRIDGE address ADDRESS
 name: quire
 
 x-broker: &broker
@@ -21,7 +24,7 @@ x-environment: &environment
   QUIRE_JOIN_SECRET: ${QUIRE_JOIN_SECRET:?set it to 32 or more random characters}
   QUIRE_KAFKA_LISTEN: host=0.0.0.0:9092,network=0.0.0.0:19092
   QUIRE_KAFKA_SECURITY: host=plaintext,network=plaintext
-  # Optional: the bucket of docs/archive.md. The keys have names of their own, so that your shell's AWS keys are not passed on.
+  # Optional: the bucket of the archive. The keys have names of their own, so that your shell's AWS keys are not passed on.
   QUIRE_ARCHIVE_URL: ${QUIRE_ARCHIVE_URL:-}
   QUIRE_ARCHIVE_ENDPOINT: ${QUIRE_ARCHIVE_ENDPOINT:-}
   QUIRE_ARCHIVE_REGION: ${QUIRE_ARCHIVE_REGION:-}
@@ -71,7 +74,8 @@ services:
       quire-2: {condition: service_healthy}
       quire-3: {condition: service_healthy}
 
-  # The web console, with an administrator's profile. It starts only when it is named, and its log has the link that signs in.
+  # The web console, with an administrator's profile. It starts only when it is named, and its log has the link that signs in:
+  # `docker compose up --detach console`, and then `docker compose logs console`.
   console:
     image: quire
     pull_policy: never

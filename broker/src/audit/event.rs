@@ -1,4 +1,4 @@
-//! An audit event, and its record in JSON. docs/audit.md describes the fields.
+//! An audit event, and its record in JSON. broker/README.md describes the fields.
 //!
 //! Errors are static texts, because a formatted message may quote a secret. Every other text is cut to a limit.
 

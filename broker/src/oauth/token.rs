@@ -1,4 +1,7 @@
 //! Verifies a JSON Web Token against a key set. No error quotes a part of the token.
+//!
+//! The signature must be RS256, RS384, RS512, PS256, PS384, PS512, ES256, ES384, ES512 or EdDSA. `iss` must equal the issuer, and `aud`
+//! must have one of the audiences. `exp` is required, and `exp` and `nbf` have the configured leeway. Scopes are ignored.
 
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use jsonwebtoken::errors::ErrorKind;

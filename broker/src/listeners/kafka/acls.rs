@@ -1,4 +1,7 @@
 //! DescribeAcls, CreateAcls and DeleteAcls. A role of `quire acl` is shown as the entries that it stands for.
+//!
+//! Deleting some entries of a role leaves the others as single entries. Entries for other types of principals and resources, and entries
+//! with a host name, are stored and listed without effect. A filter compares hosts as text.
 
 use std::collections::BTreeMap;
 

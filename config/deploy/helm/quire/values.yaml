@@ -3,6 +3,7 @@
 # For a parent chart whose dependency has 'condition: quire.enabled'.
 enabled: true
 # Replace "quire" in names and labels, or the objects' whole name. Set them only at the install: other names make a new, empty cluster.
+# Two clusters in one release need different values of nameOverride.
 nameOverride: ""
 fullnameOverride: ""
 # On every object. The labels are also on every pod.
@@ -35,7 +36,9 @@ resources:
 # Empty: the chart generates one. Name your own if a tool applies the output of 'helm template', which generates a new one each time.
 existingSecret: ""
 
-# Each broker's rack is a label of its node, so a partition's replicas are in different zones. It needs a ClusterRole that gets nodes.
+# Each broker's rack is a label of its node, so a partition's replicas are in different zones. It needs a ClusterRole that gets nodes,
+# and a storage class with volumeBindingMode: WaitForFirstConsumer. If an existing cluster's volumes are not spread evenly, set
+# spread: preferred, or its pods cannot be scheduled. Then run 'quire cluster rebalance --execute'.
 racks:
   enabled: false
   nodeLabel: topology.kubernetes.io/zone
@@ -67,13 +70,14 @@ tls:
   # Writes the certificates that clients must trust to the ConfigMap NAME-authority. Declarations and the console imply it.
   publishAuthority: false
 
-# Tokens on listeners with sasl_tls: see docs/oauth.md. Further options go in config.oauth.
+# Tokens on listeners with sasl_tls: see docs/security.md. Further options go in config.oauth.
 oauth:
   issuer: ""
   audiences: []
   # The URL of the issuer's keys.
   jwks: ""
   # In place of jwks: the issuer is this Kubernetes cluster, and clients present tokens of their service accounts.
+  # Their principal is system:serviceaccount:NAMESPACE:NAME. 'kubectl get --raw /.well-known/openid-configuration' shows the issuer.
   kubernetes: false
   # Empty: "sub".
   principalClaim: ""
@@ -82,6 +86,7 @@ oauth:
 
 mirror:
   # The clusters that 'quire mirror' copies from, by name. Only bootstrap is required; config/quire.toml describes the options.
+  # A changed source restarts the brokers. A changed Secret applies to the next connection.
   # kafka:
   #   bootstrap: ["kafka-1.example.com:9093"]
   #   tls: true
@@ -101,6 +106,7 @@ archive:
   endpoint: ""
   region: ""
   # {name: SECRET, idKey: AWS_ACCESS_KEY_ID, secretKey: AWS_SECRET_ACCESS_KEY} with an access key.
+  # Restart the brokers after you change the Secret.
   keySecret: {}
   # "instance" uses the role of the service account or the node instead.
   credentials: ""
