@@ -31,8 +31,3 @@ pub struct QueuesPage;
 #[cfg(doctest)]
 #[doc = include_str!("../../docs/transactions.md")]
 pub struct TransactionsPage;
-
-/// Runs the examples of docs/streams.md as doctests.
-#[cfg(doctest)]
-#[doc = include_str!("../../docs/streams.md")]
-pub struct StreamsPage;

@@ -255,7 +255,7 @@ fn unknown_commands_and_flags_are_noticed() {
 /// The search of the audit log refuses an action that is not in this list.
 #[test]
 fn the_list_of_audited_actions_has_those_of_the_manual() {
-    let page = read("docs/audit.md");
+    let page = read("docs/security.md");
     let rows = page.lines().skip_while(|line| !line.starts_with("| `login`"));
     let cells = rows.take_while(|line| line.starts_with("| `")).filter_map(|row| row.split('|').nth(1));
     let mut missing = Vec::from_iter(cells.flat_map(code_spans));

@@ -35,10 +35,11 @@ fn links_between_pages_lead_somewhere() {
 }
 
 #[test]
-fn the_index_has_every_page() {
-    let index = read("docs/README.md");
-    for page in manual_pages() {
-        let name = page.path.trim_start_matches("docs/");
-        assert!(name == "README.md" || index.contains(&format!("]({name})")), "docs/README.md lacks {name}");
+fn the_readmes_table_has_every_page() {
+    let readme = read("README.md");
+    let table = Vec::from_iter(readme.lines().filter(|line| line.starts_with('|')));
+    for page in manual_pages().into_iter().filter(|page| page.path != "README.md") {
+        let link = format!("]({})", page.path);
+        assert!(table.iter().any(|row| row.contains(&link)), "the table in README.md lacks {}", page.path);
     }
 }

@@ -262,7 +262,6 @@ fn every_command_of_the_readme_works() -> Result<()> {
 }
 
 #[test]
-#[ignore = "slow: the page runs benchmarks"]
 fn every_command_of_the_tour_works() -> Result<()> {
     run_page_commands("docs/command-line.md")
 }
@@ -298,8 +297,8 @@ fn every_command_of_the_security_page_works() -> Result<()> {
 }
 
 #[test]
-fn every_command_of_the_permissions_page_works() -> Result<()> {
-    run_page_commands("docs/permissions.md")
+fn every_command_of_the_queues_page_works() -> Result<()> {
+    run_page_commands("docs/queues.md")
 }
 
 #[test]
@@ -308,8 +307,8 @@ fn every_command_of_the_apply_page_works() -> Result<()> {
 }
 
 #[test]
-fn every_command_of_the_quotas_page_works() -> Result<()> {
-    run_page_commands("docs/quotas.md")
+fn every_command_of_the_limits_page_works() -> Result<()> {
+    run_page_commands("docs/limits.md")
 }
 
 #[test]
