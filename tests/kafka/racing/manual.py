@@ -1,4 +1,4 @@
-"""The parts of the manual that come from a race's results: the README's chart, and two tables."""
+"""The parts of the manual that come from a race's results: a chart and two tables."""
 import re
 from pathlib import Path
 

@@ -1,4 +1,4 @@
-"""Runs the examples for Kafka's clients that stand in the README, against `quire dev`."""
+"""Runs the examples that docs/kafka-clients.md has for your own machine, against `quire dev`."""
 import os
 import re
 import shlex
@@ -11,8 +11,9 @@ from harness.quire import Dev
 
 
 def block(language, address):
-    page = (installs.HERE / "../../README.md").read_text("utf-8")
-    (body,) = re.findall(rf"^```{language}\n(.*?)^```", page, re.DOTALL | re.MULTILINE)
+    page = (installs.HERE / "../../docs/kafka-clients.md").read_text("utf-8")
+    section = page.split("\n## Connect on your own machine\n")[1].split("\n## ")[0]
+    (body,) = re.findall(rf"^```{language}\n(.*?)^```", section, re.DOTALL | re.MULTILINE)
     assert "localhost:9092" in body, f"the {language} block names another broker"
     return body.replace("localhost:9092", address)
 

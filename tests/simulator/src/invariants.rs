@@ -631,7 +631,7 @@ impl Invariants {
     /// leader's log of every online partition.
     ///
     /// With `shares_names`, topics take each other's names. A retry then cannot know whether the earlier topic has stored its batch,
-    /// so a record may be in both (see docs/known-issues.md).
+    /// so a record may be in both (see docs/concepts.md).
     pub fn check_final(&self, logs: &[PartitionHandle], shares_names: bool) -> Result<u64, Violation> {
         let mut seen = BTreeMap::new();
         let mut there = BTreeMap::new();

@@ -397,7 +397,7 @@ fn seeds_that_failed_once_are_clean() {
         0x4_2051_011a,
         // A rolled-back leader waited for the bucket, and refused the complete replica (`shard/src/tests/archived.rs`).
         0x4_2051_01bd,
-        // An unclean election gave up an archived record inside a compacted log (docs/known-issues.md).
+        // An unclean election gave up an archived record inside a compacted log.
         0x4_0050_0224,
         // A repair rejected the intact replica for another one's stale frame (`machines/repair.rs` of the engine).
         0x2_200e_01d5,
