@@ -28,10 +28,13 @@ pub fn start(cli: &Cli) {
 
 fn default_level(cli: &Cli) -> &'static str {
     let is_broker = matches!(cli.command, Command::Broker(_));
+    // quinn_udp warns of datagrams to a stopped broker, which has findings of its own.
     match cli.common.verbose {
-        0 if is_broker => "info,openraft=off,object_store=warn",
+        0 if is_broker => "info,openraft=off,object_store=warn,quinn_udp=error",
         // Also log when a warning or an error is resolved.
-        0 if matches!(cli.command, Command::Dev(_)) => "warn,openraft=off,quire_broker::findings=info",
+        0 if matches!(cli.command, Command::Dev(_)) => {
+            "warn,openraft=off,quinn_udp=error,quire_broker::findings=info"
+        }
         // Commands report retries and failures themselves.
         0 => "warn,openraft=off,quire_client::retries=off",
         1 if is_broker => "debug,quinn=info,h2=info,rustls=info,openraft=warn",

@@ -33,8 +33,8 @@ pub(super) struct StalledReplicas {
 struct LagSample {
     lag: u64,
     at: Time,
-    /// Whether the lag is at least that of the previous sample.
-    has_grown: bool,
+    /// Compared with the previous sample.
+    has_not_shrunk: bool,
 }
 
 impl StalledReplicas {
@@ -52,10 +52,11 @@ impl StalledReplicas {
         });
 
         let stalled = self.find_stalled(now, behind.iter().map(|log| (log.id(), log.reader().end_offset())));
-        let losing = self.find_falling_behind(now, behind.iter().map(|log| (log.id(), log.follower_lag())));
+        let falling_behind =
+            self.find_falling_behind(now, behind.iter().map(|log| (log.id(), log.follower_lag())));
         let finding = match stalled.is_empty() {
             false => describe(broker, image, &stalled, "made no progress", STALL_TIME),
-            true => describe(broker, image, &losing, "came no closer to the leader", TREND_TIME),
+            true => describe(broker, image, &falling_behind, "came no closer to the leader", TREND_TIME),
         };
         let findings = Vec::from_iter(finding);
         context.cluster.findings.report(Reporter::StalledReplicas, findings);
@@ -95,19 +96,19 @@ impl StalledReplicas {
         lags: impl Iterator<Item = (TopicPartition, u64)>,
     ) -> Vec<TopicPartition> {
         let before = std::mem::take(&mut self.lags);
-        let mut losing = Vec::new();
+        let mut falling_behind = Vec::new();
         for (id, lag) in lags.filter(|(_, lag)| *lag > 0) {
             let sample = match before.get(&id) {
                 Some(last) if now.since(last.at) < TREND_TIME => *last,
-                Some(last) => LagSample { lag, at: now, has_grown: lag >= last.lag },
-                None => LagSample { lag, at: now, has_grown: false },
+                Some(last) => LagSample { lag, at: now, has_not_shrunk: lag >= last.lag },
+                None => LagSample { lag, at: now, has_not_shrunk: false },
             };
-            if sample.has_grown && lag >= sample.lag {
-                losing.push(id);
+            if sample.has_not_shrunk && lag >= sample.lag {
+                falling_behind.push(id);
             }
             self.lags.insert(id, sample);
         }
-        losing
+        falling_behind
     }
 }
 
@@ -171,7 +172,7 @@ mod tests {
     fn a_replica_falls_behind_while_its_lag_does_not_shrink() {
         let id = TopicPartition { topic: TopicId([1; 16]), partition: PartitionIndex(0) };
         let mut replicas = StalledReplicas::default();
-        for (second, lag, is_losing) in [
+        for (second, lag, is_falling_behind) in [
             (0, 100, false),
             (599, 5000, false),
             (600, 5000, true),
@@ -185,8 +186,8 @@ mod tests {
             (2500, 9000, false),
         ] {
             let now = Time::after_origin(Duration::from_secs(second));
-            let losing = replicas.find_falling_behind(now, [(id, lag)].into_iter());
-            assert_eq!(losing == [id], is_losing, "at {second} s");
+            let falling_behind = replicas.find_falling_behind(now, [(id, lag)].into_iter());
+            assert_eq!(falling_behind == [id], is_falling_behind, "at {second} s");
         }
     }
 

@@ -1,6 +1,6 @@
 """Draws a race's medians as an SVG image: a panel for each size of cluster, a column for each client, and bars from zero.
 
-The README shows the image, and an image cannot run the script that draws the console's charts.
+The manual shows the image, and an image cannot run the script that draws the console's charts.
 """
 from html import escape
 

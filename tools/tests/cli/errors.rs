@@ -17,7 +17,7 @@ fn unknown_topic_suggests_nearest_name() {
 fn failed_command_closes_its_connection() {
     let mut dev = Dev::logging_disconnections("t", &[]);
     for line in ["consume t --from 99", "consume u", "produce u"] {
-        dev.home.expect_failure(&words(line), 1);
+        dev.home.expect_failure(&words(&format!("{line} --transport quic")), 1);
         dev.expect_connection_closed();
     }
     let (_, last) = dev.stop();

@@ -215,7 +215,7 @@ fn a_command_ends_at_once_after_a_slow_handshake_and_the_broker_notices() {
     let mut dev = Dev::logging_disconnections("t", &[]);
     let mut time_to_exit = || {
         dev.broker.signal(Signal::STOP);
-        let mut list = dev.home.spawn(&["topic", "list", "--json"]);
+        let mut list = dev.home.spawn(&["topic", "list", "--json", "--transport", "quic"]);
         assert!(list.unfiltered_error_line().contains("waiting for a broker"));
         dev.broker.signal(Signal::CONT);
         assert!(list.line().contains("\"t\""));

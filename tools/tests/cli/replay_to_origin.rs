@@ -221,6 +221,11 @@ fn sent_letters_stay_sent_when_an_undeletion_renames_their_topic() {
     run("topic undelete dead --as older");
     run("replay older --to-origin");
     assert_eq!(values(&dev), "b c d a");
+
+    run("topic delete older --yes");
+    run("topic undelete older --as dead");
+    run("replay dead --to-origin");
+    assert_eq!(values(&dev), "b c d a", "the progress under both names counts");
 }
 
 #[test]

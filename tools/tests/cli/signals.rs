@@ -144,9 +144,9 @@ fn interrupt_in_flight(pause: Duration) -> bool {
 fn shutdown_does_not_wait_for_killed_client() {
     // With this much time for the stop, only the connection's idle timeout could end a wait for the client.
     let mut dev = Dev::logging_disconnections("t", &[("QUIRE_BROKER_DRAIN_MS", "600000".as_ref())]);
-    dev.home.stdout(&["produce", "t", "one"]);
+    dev.home.stdout(&["produce", "t", "one", "--transport", "quic"]);
     dev.expect_connection_closed();
-    let mut consume = dev.home.spawn(&["consume", "t", "--follow"]);
+    let mut consume = dev.home.spawn(&["consume", "t", "--follow", "--transport", "quic"]);
     assert_eq!(consume.line(), "one");
     consume.signal(Signal::KILL);
     consume.end();

@@ -258,14 +258,15 @@ impl Dev {
         dev
     }
 
-    /// Like [`Dev::with_topic`], but the broker also logs why each native connection has ended.
+    /// Like [`Dev::with_topic`], but the broker also logs why each native connection has ended. Connect over QUIC, because
+    /// the kernel closes the TCP connections that a process leaves open.
     pub fn logging_disconnections(topic: &str, environment: &[(&str, &Path)]) -> Dev {
         let home = Home::new();
         let logging =
             ("RUST_LOG", Path::new("warn,openraft=off,quire_broker::listeners::native::connection=debug"));
         let (broker, ready) = Dev::spawn_with(&home, &["--ephemeral"], &[environment, &[logging]].concat());
         let mut dev = Dev { home, broker, ready };
-        dev.home.stdout(&["topic", "create", topic]);
+        dev.home.stdout(&["topic", "create", topic, "--transport", "quic"]);
         dev.expect_connection_closed();
         dev
     }

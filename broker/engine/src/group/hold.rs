@@ -4,6 +4,8 @@
 //! member has them, and assigns again.
 //!
 //! ```text
+//!                       ┌──────────── a new coordinator, if members have moved partitions ──────────┐
+//!                       ▼                                                                           │
 //!  pause, reset ──► Revoking ── no member has a withheld partition: the offsets are written ──► Assigning ──► no hold
 //!                       ▲                               │ if paused                                 ▲
 //!                       └───────── reset ─────────── Paused ─────────────── resume ─────────────────┘
@@ -155,7 +157,8 @@ impl Groups {
             return Vec::new();
         };
         let assigned = state.assigned_to_kafka_members(&self.topics);
-        if !hold.written_partitions().any(|id| assigned.contains(&id)) {
+        if !hold.written_partitions().any(|id| assigned.contains(&id)) || state.check_can_hold(group).is_err()
+        {
             return Vec::new();
         }
 
@@ -180,9 +183,11 @@ impl Hold {
         self.reset.as_ref().filter(|reset| !reset.is_applied)
     }
 
-    /// Returns the partitions of the reset, once its offsets are written.
+    /// Returns the partitions whose offsets the reset has written. Those whose offsets it has deleted are left out: if their members'
+    /// commits were discarded, a member that starts at the end would skip records.
     pub(super) fn written_partitions(&self) -> impl Iterator<Item = TopicPartition> {
-        self.reset.iter().filter(|reset| reset.is_applied).flat_map(|reset| reset.positions.keys().copied())
+        let positions = self.reset.iter().filter(|reset| reset.is_applied).flat_map(|reset| &reset.positions);
+        positions.filter(|(_, position)| position.is_some()).map(|(id, _)| *id)
     }
 }
 

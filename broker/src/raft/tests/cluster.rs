@@ -373,28 +373,31 @@ async fn replaced_controller_is_fenced_one_session_after_its_last_message() {
     };
     let session = Duration::from_secs(2);
     Cluster::in_virtual_time(12, timing, session, async |mut cluster| {
-    let image = |cluster: &Cluster, at: usize| cluster.nodes[at].image();
-    let is_fenced =
-        |image: &Image| image.broker(BrokerId(1)).is_none_or(|broker| broker.state == BrokerState::Fenced);
-    let beating = async {
-        loop {
-            send_heartbeat(&cluster.nodes[0], &cluster.nodes[0], 1, false).await;
-            tokio::time::sleep(Duration::from_millis(20)).await;
+        let image = |cluster: &Cluster, at: usize| cluster.nodes[at].image();
+        let is_fenced = |image: &Image| {
+            image.broker(BrokerId(1)).is_none_or(|broker| broker.state == BrokerState::Fenced)
+        };
+        let beating = async {
+            loop {
+                send_heartbeat(&cluster.nodes[0], &cluster.nodes[0], 1, false).await;
+                tokio::time::sleep(Duration::from_millis(20)).await;
+            }
+        };
+        let is_unfenced = || (1..3).all(|at| !is_fenced(&image(&cluster, at)));
+        tokio::select! {
+            () = beating => {}
+            () = cluster.wait_until("it is unfenced", is_unfenced) => {}
         }
-    };
-    tokio::select! {
-        () = beating => {}
-        () = cluster.wait_until("it is unfenced", || (1..3).all(|at| !is_fenced(&image(&cluster, at)))) => {}
-    }
-    cluster.hosts[0].kill(&cluster.mesh).await;
-    let active = cluster.wait_for_controller(&[1, 2]).await;
-    let elected = Instant::now();
-    cluster.wait_until("it is fenced", || is_fenced(&image(&cluster, active))).await;
-    // The voters waited at least 1.5 s before they elected another leader.
-    assert!(elected.elapsed() < session - Duration::from_millis(400), "{:?}", elected.elapsed());
-    cluster.reopen(0).await;
-    cluster.wait_for_same_image().await;
-    }).await;
+        cluster.hosts[0].kill(&cluster.mesh).await;
+        let active = cluster.wait_for_controller(&[1, 2]).await;
+        let elected = Instant::now();
+        cluster.wait_until("it is fenced", || is_fenced(&image(&cluster, active))).await;
+        // The voters waited at least 1.5 s before they elected another leader.
+        assert!(elected.elapsed() < session - Duration::from_millis(400), "{:?}", elected.elapsed());
+        cluster.reopen(0).await;
+        cluster.wait_for_same_image().await;
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

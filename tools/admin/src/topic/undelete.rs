@@ -94,25 +94,27 @@ pub(super) async fn run(client: &Client, args: &UndeleteArgs) -> Result<(), Fail
         .await
         .map_err(|error| Failure::from(error).hint("the topic is back; repeat the command for its report"))?;
     let undeleted = after.undeleted.iter().find(|undeleted| undeleted.id == topic.id);
+    let old_name = before
+        .topics
+        .iter()
+        .find(|deleted| deleted.id == topic.id)
+        .map_or(&args.topic, |deleted| &deleted.name);
+    // This comes before any wait, because a repetition of an interrupted command no longer knows the old name.
+    let former_name = if args.new_name.is_some() { old_name } else { &topic.name };
+    let mut warnings = undeletion::move_sent_letters(&admin, former_name, &topic, undeleted).await;
+
     let topic = admin.describe_topic_at_leaders(&topic.name).await.unwrap_or(topic);
-    let mut warnings = undeletion::list_topic_warnings(&topic, undeleted);
+    warnings.extend(undeletion::list_topic_warnings(&topic, undeleted));
     let groups = undeletion::wait_for_groups(&admin, &topic).await;
     warnings.extend(groups.sentences);
     let outcome = match groups.may_skip {
         true => Err(Failure::failed("the topic is undeleted, but a running group may skip records of it")),
         false => Ok(()),
     };
-    let old_name = before
-        .topics
-        .iter()
-        .find(|deleted| deleted.id == topic.id)
-        .map_or(&args.topic, |deleted| &deleted.name);
     if args.new_name.as_ref().is_some_and(|name| name != old_name) {
         output::note(&format!("consumers read the topic only if they subscribe to \"{}\"", topic.name));
         warnings.extend(undeletion::list_groups_behind(&admin, &topic).await);
     }
-    let former_name = if args.new_name.is_some() { old_name } else { &topic.name };
-    warnings.extend(undeletion::move_sent_letters(&admin, former_name, &topic, undeleted).await);
     let set_aside = describe_newcomer(&admin, undeleted).await;
     if args.output.json {
         let topic = admin.describe_topic(&topic.name).await.unwrap_or(topic);

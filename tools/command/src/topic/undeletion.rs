@@ -1,10 +1,12 @@
 //! The names, commands and warnings around a deleted topic and its undeletion.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use quire_client::{Admin, DeletedTopic, GroupReport, GroupState, TopicDescription, UndeletedTopic};
-use quire_protocol::sent_letters::POOL_TOPIC_SUFFIX;
+use quire_client::{
+    Admin, DeletedTopic, Error, GroupReport, GroupState, PartitionIndex, TopicDescription, UndeletedTopic,
+};
+use quire_protocol::sent_letters::{POOL_TOPIC_SUFFIX, SentLetters};
 use quire_protocol::{CollectBTree, SET_ASIDE_INFIX, limits};
 use tokio::time::{Instant, sleep};
 
@@ -21,6 +23,8 @@ const GROUP_WAIT_MAX: Duration = Duration::from_secs(25);
 const LISTING_RETRY_MAX: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const NAMED_PARTITIONS_MAX: usize = 20;
+
+type SentByPartition = BTreeMap<PartitionIndex, SentLetters>;
 
 /// Returns the name for a newer topic that gives way to this one. It keeps the prefix, so that permissions on prefixes cover it.
 pub fn set_aside_name(topic: &DeletedTopic) -> String {
@@ -83,38 +87,50 @@ pub async fn move_sent_letters(
         return Vec::new();
     }
 
-    match copy_sent_letters(admin, old_name, renamed).await {
-        Ok(()) => Vec::new(),
+    let outcome = match read_sent_letters(admin, old_name, renamed).await {
+        Ok((_, sent)) if sent.is_empty() => Ok(()),
+        Ok((renamed, sent)) => add_sent_letters(admin, &renamed, sent).await,
         // Most topics have no letters, and a refusal does not say whether the group exists.
-        Err(_) if !is_dead_letter_topic(topic, |_| true) && !old_name.ends_with(POOL_TOPIC_SUFFIX) => {
-            Vec::new()
-        }
-        Err(error) => vec![format!(
+        Err(_) if !is_dead_letter_topic(topic, |_| true) && !old_name.ends_with(POOL_TOPIC_SUFFIX) => Ok(()),
+        Err(error) => Err(error),
+    };
+    Vec::from_iter(outcome.err().map(|error| {
+        format!(
             "dead letters in {} that were sent back may count as outstanding again ({}); check them before you send any: {}",
             one_line(renamed),
             one_line(&error.to_string()),
             advice!("replay {} --to-origin --dry-run", renamed)
-        )],
-    }
+        )
+    }))
 }
 
-/// Leaves partitions alone that have progress under the new name, so it can be repeated.
-async fn copy_sent_letters(admin: &Admin, old_name: &str, name: &str) -> Result<(), quire_client::Error> {
+/// Returns the topic `name`, and the letters that were sent while it had its old name.
+async fn read_sent_letters(
+    admin: &Admin,
+    old_name: &str,
+    name: &str,
+) -> Result<(TopicDescription, SentByPartition), Error> {
     let topic = admin.describe_topic_metadata(name).await?;
     let mut former = topic.clone();
     old_name.clone_into(&mut former.name);
     let sent = admin.sent_letters(&former).await?;
-    if sent.is_empty() {
-        return Ok(());
-    }
+    Ok((topic, sent))
+}
 
-    let member = admin.join_sent_letters(&topic).await?;
-    let outcome = async {
-        let present = admin.sent_letters(&topic).await?;
-        let missing = sent.iter().filter(|(partition, _)| !present.contains_key(partition));
-        member.commit(&Vec::from_iter(missing.map(|(partition, sent)| (*partition, sent)))).await
+/// Keeps the progress that the topic has from an earlier time under this name.
+async fn add_sent_letters(
+    admin: &Admin,
+    topic: &TopicDescription,
+    mut sent: SentByPartition,
+) -> Result<(), Error> {
+    let member = admin.join_sent_letters(topic).await?;
+    let merge = async {
+        for (partition, earlier) in admin.sent_letters(topic).await? {
+            sent.entry(partition).or_default().merge(&earlier);
+        }
+        member.commit(&Vec::from_iter(sent.iter().map(|(partition, sent)| (*partition, sent)))).await
     };
-    let outcome = outcome.await;
+    let outcome = merge.await;
     member.leave().await;
     outcome
 }

@@ -213,9 +213,9 @@ impl Change for UndeleteTopic {
             .find(|undeleted| undeleted.id == topic.id);
         let mut sentences = vec![format!("Undeleted topic {}", topic.name)];
         sentences.extend(undeletion::list_topic_warnings(&topic, undeleted.as_ref()));
-        sentences.extend(undeletion::wait_for_groups(&admin, &topic).await.sentences);
         sentences
             .extend(undeletion::move_sent_letters(&admin, &deleted.name, &topic, undeleted.as_ref()).await);
+        sentences.extend(undeletion::wait_for_groups(&admin, &topic).await.sentences);
 
         // This page shows the replay of the newer topic.
         let has_newcomer = undeleted.is_some_and(|undeleted| undeleted.set_aside.is_some());
