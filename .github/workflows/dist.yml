@@ -19,7 +19,7 @@ jobs:
     timeout-minutes: 90
     # The script installs Debian's packages, and runs the demo in a container.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged --init
     steps:
       - uses: actions/checkout@v5

@@ -20,7 +20,7 @@ jobs:
     timeout-minutes: 120
     # The gate installs Debian's packages, and its tests mount file systems.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged --init
     steps:
       - uses: actions/checkout@v5

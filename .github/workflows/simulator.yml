@@ -20,7 +20,7 @@ jobs:
     name: ${{ matrix.kind }}
     runs-on: ubuntu-24.04
     timeout-minutes: 240
-    container: rust:1.95-bookworm
+    container: rust:1.100-bookworm
     strategy:
       fail-fast: false
       matrix:
