@@ -1,7 +1,6 @@
 """The columns of the card: how each client's driver starts, and which checks the client cannot take."""
 import sys
 from collections.abc import Callable
-from pathlib import Path
 from typing import NamedTuple
 
 from harness import installs
@@ -28,8 +27,12 @@ class Client(NamedTuple):
         return next((why for names, why in self.lacks.items() if mode in names.split()), None)
 
 
-def python(script: str, packages: Callable[[], Path] = installs.python) -> Install:
-    return lambda: installs.python_command(packages(), installs.SOURCES / "python" / script)
+def python(script: str) -> Install:
+    return lambda: installs.python_command(installs.python(), installs.SOURCES / "python" / script)
+
+
+def older_python(script: str) -> Install:
+    return lambda: installs.older_python_command(installs.SOURCES / "python" / script)
 
 
 def go(program: str) -> Install:
@@ -73,7 +76,7 @@ CLIENTS = [
     ),
     Client(
         "confluent-kafka",
-        "2.16.1 for Python, on librdkafka 2.16",
+        "2.16.2 for Python, on librdkafka 2.16",
         python("drive_confluent.py"),
         in_flight=5,
         has_consumer_protocol=True,
@@ -81,31 +84,31 @@ CLIENTS = [
     Client(
         "confluent-kafka-2.4",
         "2.4.0 for Python, on librdkafka 2.4, of 2024",
-        python("drive_confluent.py", installs.older_python),
+        older_python("drive_confluent.py"),
         in_flight=5,
     ),
-    Client("kafka-python", "3.0.12", python("drive_kafka_python.py"), KAFKA_PYTHON_LACKS),
+    Client("kafka-python", "3.0.13", python("drive_kafka_python.py"), KAFKA_PYTHON_LACKS),
     Client(
         "kafka-python-2.2",
         "2.2.15, of 2025",
-        python("drive_kafka_python.py", installs.older_python),
+        older_python("drive_kafka_python.py"),
         NOT_COOPERATIVE
         | KAFKA_PYTHON_LACKS
         | {"static": "has no static members", "acks": "holds back requests with acks=0, also from Apache Kafka"},
     ),
-    Client("aiokafka", "0.14.0", python("drive_aiokafka.py"), AIOKAFKA_LACKS, commit_modes=""),
+    Client("aiokafka", "0.15.0", python("drive_aiokafka.py"), AIOKAFKA_LACKS, commit_modes=""),
     Client(
         "aiokafka-0.11",
         "0.11.0, of 2024",
-        python("drive_aiokafka.py", installs.older_python),
+        older_python("drive_aiokafka.py"),
         OLDER_AIOKAFKA_LACKS,
         commit_modes="",
     ),
     Client("java", "Apache's kafka-clients 4.4.0", java, in_flight=5, config_for="java", has_consumer_protocol=True),
     Client("java-3.7", "Apache's kafka-clients 3.7.1, of 2024", older_java, in_flight=5, config_for="java"),
-    Client("franz-go", "1.22.3", go("bin/franz"), has_consumer_protocol=True),
+    Client("franz-go", "1.22.6", go("bin/franz"), has_consumer_protocol=True),
     Client("franz-go-1.17", "1.17.1, of 2024", go("older/franz"), OLDER_FRANZ_LACKS),
-    Client("sarama", "IBM's 1.62.0", go("bin/sarama"), SARAMA_LACKS, commit_modes="manual"),
+    Client("sarama", "IBM's 1.63.0", go("bin/sarama"), SARAMA_LACKS, commit_modes="manual"),
     Client("sarama-1.43", "IBM's 1.43.3, of 2024", go("older/sarama"), OLDER_SARAMA_LACKS, commit_modes="manual"),
     Client("sarama-1.38", "Shopify's 1.38.1, of 2023", go("bin/shopify"), OLDER_SARAMA_LACKS, commit_modes="manual"),
     Client(

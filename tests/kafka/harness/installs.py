@@ -1,4 +1,4 @@
-"""Installs the pinned clients into target/kafka. An install is repeated when its sources change.
+"""Installs the pinned clients into target/kafka. An install is repeated when its sources or Python change.
 
 A missing language or an unreachable registry skips a client. A driver that does not compile is a failure.
 """
@@ -58,7 +58,7 @@ def installed(*patterns: str) -> Callable[[Callable[[Path], None]], Callable[[],
 
         def ensure() -> Path:
             sources = sorted(path for pattern in patterns for path in HERE.glob(pattern) if path.is_file())
-            digest = hashlib.sha256(b"".join(path.read_bytes() for path in sources)).hexdigest()
+            digest = hashlib.sha256(b"".join([sys.version.encode(), *(path.read_bytes() for path in sources)])).hexdigest()
             stamp = folder / "installed"
             folder.parent.mkdir(parents=True, exist_ok=True)
             # Threads install at the same time, and so do the gate's steps.
@@ -77,12 +77,12 @@ def installed(*patterns: str) -> Callable[[Callable[[Path], None]], Callable[[],
     return decorate
 
 
-def download_packages(requirements: str, folder: Path) -> None:
-    download(sys.executable, "-m", "pip", "install", "--quiet", "--no-deps", "--target", folder, "-r", HERE / requirements)
+def download_packages(requirements: str, folder: Path, interpreter: object = sys.executable) -> None:
+    download(interpreter, "-m", "pip", "install", "--quiet", "--no-deps", "--target", folder, "-r", HERE / requirements)
 
 
-def python_command(packages: Path, *words: object) -> list[object]:
-    return ["env", f"PYTHONPATH={packages}", sys.executable, "-B", *words]
+def python_command(packages: Path, *words: object, interpreter: object = sys.executable) -> list[object]:
+    return ["env", f"PYTHONPATH={packages}", interpreter, "-B", *words]
 
 
 @installed("clients/python/requirements.txt")
@@ -92,7 +92,15 @@ def python(folder: Path) -> None:
 
 @installed("clients/python/requirements-older.txt")
 def older_python(folder: Path) -> None:
-    download_packages("clients/python/requirements-older.txt", folder)
+    """The libraries of 2024 have no builds for later versions of Python."""
+    need("micromamba")
+    download("micromamba", "create", "-q", "-y", "-p", folder / "env", "-c", "conda-forge", "python=3.12", "pip")
+    download_packages("clients/python/requirements-older.txt", folder / "packages", folder / "env/bin/python")
+
+
+def older_python_command(*words: object) -> list[object]:
+    folder = older_python()
+    return python_command(folder / "packages", *words, interpreter=folder / "env/bin/python")
 
 
 def download_jars(pom: str, folder: Path) -> None:
@@ -178,4 +186,4 @@ def load(folder: Path) -> None:
     """Uses the system's header and the newer librdkafka of confluent-kafka's wheel: the interface only grows."""
     need_librdkafka()
     (library,) = python().glob("confluent_kafka.libs/librdkafka*")
-    build("cc", "-O2", "-Wall", "-o", folder / "load", SOURCES / "c/load.c", library, f"-Wl,-rpath,{library.parent}")
+    build("cc", "-std=gnu23", "-O2", "-Wall", "-o", folder / "load", SOURCES / "c/load.c", library, f"-Wl,-rpath,{library.parent}")

@@ -6,13 +6,12 @@ import subprocess
 import time
 from collections.abc import Callable, Iterable
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 # Deadlines only end a run that hangs, so they are generous enough for a loaded machine.
 SECONDS_MAX = 90
 
 Process = subprocess.Popen[bytes]
-T = TypeVar("T")
 
 
 def run(*command: object, timeout: float = SECONDS_MAX, input: str = "", **options: Any) -> str:
@@ -45,7 +44,7 @@ def memory_mib(process: Process) -> float:
     return int(Path(f"/proc/{process.pid}/status").read_text().partition("RssAnon:")[2].split()[0]) / 1024
 
 
-def wait_for(what: str, condition: Callable[[], T | None], seconds: float = SECONDS_MAX) -> T:
+def wait_for[T](what: str, condition: Callable[[], T | None], seconds: float = SECONDS_MAX) -> T:
     """Returns the first true value of `condition`. A failed command or connection counts as false."""
     deadline, pause = time.monotonic() + seconds, 0.02
     last: object = None

@@ -20,10 +20,10 @@ class Record(NamedTuple):
         return self._asdict() | {"key": key, "value": value, "headers": headers}
 
     @staticmethod
-    def from_driver(fields: dict[str, Any]) -> "Record":
+    def from_driver(fields: dict[str, Any]) -> Record:
         key, value = (None if fields[name] is None else bytes.fromhex(fields[name]) for name in ("key", "value"))
         headers = tuple((name, bytes.fromhex(data)) for name, data in fields["headers"])
-        return Record(**fields | {"key": key, "value": value, "headers": headers})
+        return Record(**fields)._replace(key=key, value=value, headers=headers)
 
     def to_native(self) -> dict[str, Any]:
         def field(name: str, data: bytes | None) -> dict[str, Any]:
@@ -33,7 +33,7 @@ class Record(NamedTuple):
         return field("key", self.key) | field("value", self.value) | {"headers": headers, "timestamp": self.timestamp}
 
     @staticmethod
-    def from_native(fields: dict[str, Any]) -> "Record":
+    def from_native(fields: dict[str, Any]) -> Record:
         def data(of: dict[str, Any], name: str) -> Any:
             if name not in of:
                 return base64.b64decode(of[f"{name}_base64"])

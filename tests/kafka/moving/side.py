@@ -39,7 +39,7 @@ class Stored(NamedTuple):
     value: bytes | None
 
     @staticmethod
-    def of(message: Any) -> "Stored":
+    def of(message: Any) -> Stored:
         place = message.topic(), message.partition(), message.offset()
         assert not message.error(), f"{place}: {message.error()}"
         return Stored(*place, message.timestamp(), message.key(), tuple(message.headers() or ()), message.value())

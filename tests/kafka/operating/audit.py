@@ -5,7 +5,7 @@ A difference counts only if it lasts, because a broker's metadata and a service'
 import json
 import time
 from collections.abc import Callable, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 from harness.processes import wait_for
 
@@ -16,10 +16,8 @@ from .topic import Group, Topic, in_parallel
 
 LOOKS_MAX = 20
 
-T = TypeVar("T")
 
-
-def lasting(difference: Callable[[], T], looks: int = LOOKS_MAX) -> T:
+def lasting[T](difference: Callable[[], T], looks: int = LOOKS_MAX) -> T:
     """Counts looks instead of seconds, so that a slow machine gets more time."""
     while (found := difference()) and (looks := looks - 1):
         time.sleep(1)

@@ -22,7 +22,7 @@ class Stored(NamedTuple):
     value: str
 
     @staticmethod
-    def of(row: Any) -> "Stored":
+    def of(row: Any) -> Stored:
         return Stored(row["partition"], row["offset"], row["value"])
 
 

@@ -62,7 +62,7 @@ class Chore:
     is_alone: bool
     steps: Iterator[None]
 
-    def excludes(self, other: "Chore") -> bool:
+    def excludes(self, other: Chore) -> bool:
         return self.claim == other.claim or self.is_alone or other.is_alone
 
     def step(self) -> bool:

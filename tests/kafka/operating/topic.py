@@ -5,7 +5,7 @@ import time
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
-from typing import Any, TypeVar
+from typing import Any
 
 from harness.processes import wait_for
 
@@ -23,9 +23,6 @@ FAILOVER = re.compile(
 )
 # kafka-go's loop ends at a commit to a deleted topic, and the Rust crate's does not start without its topic.
 DELETED_TOPIC = re.compile(r"\[3\]|cannot start.*UNKNOWN_TOPIC")
-
-Item = TypeVar("Item")
-Outcome = TypeVar("Outcome")
 
 
 @dataclass
@@ -136,6 +133,6 @@ class Topic:
         in_parallel(act, groups)
 
 
-def in_parallel(function: Callable[[Item], Outcome], items: Sequence[Item]) -> list[Outcome]:
+def in_parallel[Item, Outcome](function: Callable[[Item], Outcome], items: Sequence[Item]) -> list[Outcome]:
     with ThreadPoolExecutor(len(items) or 1) as pool:
         return list(pool.map(function, items))

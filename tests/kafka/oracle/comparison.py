@@ -143,7 +143,7 @@ def explains(row, difference):
     def matches(cell, value):
         return any(re.fullmatch(re.escape(choice).replace(r"\*", ".*"), value) for choice in cell.split(", "))
 
-    return all(map(matches, row, difference))
+    return all(map(matches, row, difference, strict=False))
 
 
 def run(_, folder, report):

@@ -11,7 +11,6 @@ from pathlib import Path
 from card.running import PARTITIONS, Deliveries, RunningGroup, rewind, skip_during_pause
 from harness import installs
 from harness.installs import HERE, installed, need
-from harness.processes import run
 from harness.quire import Quire
 from moving.side import library
 
@@ -95,19 +94,6 @@ def platformatic_member(folder: Path) -> None:
     installs.download("npm", "ci", "--ignore-scripts", "--no-audit", "--no-fund", cwd=folder)
 
 
-@installed()
-def conda_node(folder: Path) -> None:
-    need("micromamba")
-    installs.download("micromamba", "create", "-q", "-y", "-p", folder / "env", "-c", "conda-forge", "nodejs=24")
-
-
-def newer_node() -> object:
-    """@platformatic/kafka needs Node.js 22, which Debian lacks."""
-    need("node")
-    major = int(run("node", "--version").removeprefix("v").split(".")[0])
-    return "node" if major >= 22 else conda_node() / "env/bin/node"
-
-
 def kafka_go() -> list[object]:
     installs.python()
     return [kafka_go_member() / "bin/member"]
@@ -115,4 +101,4 @@ def kafka_go() -> list[object]:
 
 def platformatic() -> list[object]:
     installs.python()
-    return [newer_node(), platformatic_member() / "member.js"]
+    return ["node", platformatic_member() / "member.js"]

@@ -72,13 +72,13 @@ class Row(NamedTuple):
             return 0
         return self.records * RECORD_BYTES * self.replicas + HEADROOM_BYTES
 
-    def kafka_warm_up(self) -> "Row":
+    def kafka_warm_up(self) -> Row:
         """A round of small requests is too short for the JVMs to compile the code that serves them."""
         if self.is_steady:
             return self
         return self._replace(records=self.records * (3 if self.rate else 1), waiting_seconds=self.waiting_seconds * 5 // 3)
 
-    def quire_warm_up(self) -> "Row":
+    def quire_warm_up(self) -> Row:
         return self._replace(records=min(self.records, 100_000), waiting_seconds=min(self.waiting_seconds, 1))
 
 

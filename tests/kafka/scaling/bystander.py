@@ -17,7 +17,7 @@ PAUSE_SECONDS = 0.02
 class Bystander:
     def __init__(self, address: str, request: Request) -> None:
         self.pipe, other_end = multiprocessing.Pipe()
-        self.process = multiprocessing.Process(target=run, args=(address, request, other_end), daemon=True)
+        self.process = multiprocessing.get_context("fork").Process(target=run, args=(address, request, other_end), daemon=True)
         self.process.start()
         other_end.close()
 

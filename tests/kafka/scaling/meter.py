@@ -95,7 +95,7 @@ class Meter:
         wait_for("an idle broker", is_idle)
         waits = self.take_waits()
         if self.rows:
-            self.rows[-1].waits[:] = map(max, waits, self.rows[-1].waits)
+            self.rows[-1].waits[:] = map(max, waits, self.rows[-1].waits, strict=False)
 
     def take_waits(self) -> list[float]:
         return [other.take_longest_wait() for other in self.bystanders]

@@ -101,8 +101,8 @@ def franz_go(*, shares: bool) -> Callable[[], dict[str, str]]:
 
 
 ALL = [
-    Suite("franz-go", "1.22.3, without the share tests", franz_go(shares=False), on_cluster=True),
-    Suite("franz-go-share", "1.22.3, the tests with `Share` in their names", franz_go(shares=True), on_cluster=True),
+    Suite("franz-go", "1.22.6, without the share tests", franz_go(shares=False), on_cluster=True),
+    Suite("franz-go-share", "1.22.6, the tests with `Share` in their names", franz_go(shares=True), on_cluster=True),
     Suite("kafka-go", "0.4.51", lambda: go_tests(builds.kafka_go_tests()), on_cluster=False),
     Suite("librdkafka-share", "2.16, the files of share tests that use a broker", librdkafka.tests, on_cluster=True),
     Suite("apache-tools", "Kafka 4.4.0, the command-line tools", lambda: apache.tests("apache-tools")),

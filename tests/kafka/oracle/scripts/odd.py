@@ -238,10 +238,11 @@ def odd_clients(talk: Dialogue) -> None:
         "large subscription": dict(Protocols=[dict(Name="range", Metadata=subscription + bytes(1 << 20))]),
     }
     for number, (step, fields) in enumerate(cases.items()):
-        body = usual | dict(GroupId=f"{talk.name}-{number}") | fields
+        body: dict[str, Any] = usual | dict(GroupId=f"{talk.name}-{number}") | fields
         answer = talk.probe("JoinGroup", None, **body)
         if answer["ErrorCode"] == MEMBER_ID_REQUIRED:
-            answer = talk.probe("JoinGroup", None, **body | dict(MemberId=answer["MemberId"]))
+            body["MemberId"] = answer["MemberId"]
+            answer = talk.probe("JoinGroup", None, **body)
         talk.record("JoinGroup", step, {"ErrorCode": answer["ErrorCode"]})
 
 

@@ -51,7 +51,7 @@ class Producer:
         if not answer["ErrorCode"] and "ProducerId" in answer:
             self.id, self.epoch, self.sequences = answer["ProducerId"], answer["ProducerEpoch"], [0, 0]
 
-    def init(self, step: str | None, **fields: Any) -> "Producer":
+    def init(self, step: str | None, **fields: Any) -> Producer:
         self.adopt(self.ask("InitProducerId", step, **dict(TransactionalId=self.name, TransactionTimeoutMs=60_000) | fields))
         return self
 
