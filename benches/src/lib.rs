@@ -16,6 +16,10 @@ pub mod load;
 pub mod page_cache;
 pub mod runner;
 
+// Only the benchmark `batch` uses it. Cargo.toml says why it is no dev-dependency.
+#[cfg(feature = "criterion")]
+use criterion as _;
+
 /// Returns `len` incompressible bytes, which are the same in every run.
 pub fn incompressible_bytes(len: usize, seed: u64) -> bytes::Bytes {
     quire::random::incompressible(len, seed).into()

@@ -2,7 +2,7 @@
 
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
-use jiff::{SignedDuration, Zoned};
+use jiff::{SignedDuration, ZonedDateTime};
 use quire_protocol::Timestamp;
 
 /// The last millisecond of the year 9999, which is the last that RFC 3339 can write.
@@ -21,7 +21,7 @@ pub fn parse_time(text: &str) -> Option<Timestamp> {
         _ => text.to_owned(),
     };
     if text.contains('[') {
-        let zoned: Zoned = text.parse().ok()?;
+        let zoned: ZonedDateTime = text.parse().ok()?;
         return Some(Timestamp(zoned.timestamp().as_millisecond()));
     }
     if let Ok(instant) = text.parse::<jiff::Timestamp>() {
@@ -34,7 +34,7 @@ pub fn parse_time(text: &str) -> Option<Timestamp> {
 
 /// Midnight, UTC, this many days before the day of `now`.
 pub(crate) fn midnight(now: Timestamp, days_before: i64) -> Option<Timestamp> {
-    let day = jiff::Timestamp::from_millisecond(now.0).ok()?.to_zoned(TimeZone::UTC).date();
+    let day = jiff::Timestamp::from_millisecond(now.0).ok()?.to_zoned_datetime(TimeZone::UTC).date();
     utc_timestamp(day.checked_sub(SignedDuration::from_hours(24 * days_before)).ok()?.at(0, 0, 0, 0))
 }
 
@@ -82,7 +82,7 @@ fn parse_compact_date(digits: &str) -> Option<Timestamp> {
 }
 
 fn utc_timestamp(civil: DateTime) -> Option<Timestamp> {
-    let zoned = civil.to_zoned(TimeZone::UTC).ok()?;
+    let zoned = civil.to_zoned_datetime(TimeZone::UTC).ok()?;
     Some(Timestamp(zoned.timestamp().as_millisecond()))
 }
 

@@ -55,7 +55,7 @@ impl Position {
             _ => {}
         }
         if let Some(number) = quantity::whole(text) {
-            return Some(Position::Offset(Offset(number))).filter(|_| Offset(number) <= Offset::MAX);
+            return (Offset(number) <= Offset::MAX).then_some(Position::Offset(Offset(number)));
         }
         if let Some(number) = text.strip_prefix('@') {
             return time(moment::since_epoch(number.parse().ok()?));

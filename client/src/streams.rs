@@ -101,7 +101,7 @@ impl StreamPool {
     fn promise_release(self: &Arc<Self>) -> Option<PendingRelease> {
         let waiting = self.waiting.load(Ordering::Acquire);
         let one_more = |promised| (promised < waiting).then_some(promised + 1);
-        self.promised.fetch_update(Ordering::AcqRel, Ordering::Acquire, one_more).ok()?;
+        self.promised.try_update(Ordering::AcqRel, Ordering::Acquire, one_more).ok()?;
         Some(PendingRelease(Arc::clone(self)))
     }
 }

@@ -107,7 +107,7 @@ pub fn duration(text: &str, bare: Option<Duration>) -> Option<Duration> {
         total = total.checked_add(Decimal::parse(number)?.multiply(unit_nanos(unit)?)?)?;
         rest = after.trim_start();
     }
-    from_nanos(Some(total).filter(|_| !text.trim().is_empty())?)
+    if text.trim().is_empty() { None } else { from_nanos(total) }
 }
 
 /// Reads a size in bytes: `4096`, `64KiB`, `1.5 GiB`; `2GB` and `2G` are powers of ten.

@@ -249,7 +249,7 @@ fn load_corpus() -> Vec<(String, Vec<u8>)> {
 fn read_hex(path: &PathBuf) -> Vec<u8> {
     let text = fs::read_to_string(path).expect("a frozen encoding is text");
     let digits: Vec<u32> = text.chars().filter_map(|c| c.to_digit(16)).collect();
-    digits.chunks_exact(2).map(|pair| (pair[0] << 4 | pair[1]) as u8).collect()
+    digits.as_chunks::<2>().0.iter().map(|pair| (pair[0] << 4 | pair[1]) as u8).collect()
 }
 
 fn mutated_input(random: &mut Random, corpus: &[(String, Vec<u8>)]) -> Vec<u8> {

@@ -101,7 +101,7 @@ impl Catalog {
             (Some(first), 0) => first,
             (Some(first), more) => format!("{first}, and {more} more changed"),
         };
-        let changed_at = Some(topics_changed_at).filter(|_| !next_change.is_empty());
+        let changed_at = (!next_change.is_empty()).then_some(topics_changed_at);
         self.time = changed_at.into_iter().fold(cut_time.max(previous.time), Ord::max).min(self.written_at);
         self.earlier.clone_from(&previous.earlier);
         // A catalog with only newer heads restores the same records.

@@ -385,9 +385,8 @@ pub use switch::set;
 /// Whether this rule is disabled.
 #[inline(always)]
 pub fn is_on(_mutant: Mutant) -> bool {
-    #[cfg(feature = "mutants")]
-    if switch::is_on(_mutant) {
-        return true;
+    cfg_select! {
+        feature = "mutants" => switch::is_on(_mutant),
+        _ => false,
     }
-    false
 }

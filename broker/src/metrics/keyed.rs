@@ -25,12 +25,12 @@ impl<K: Ord + Clone> KeyedCounters<K> {
         Q: Ord + ToOwned<Owned = K> + ?Sized,
     {
         if let Some(known) = read_lock(&self.0).get(key) {
-            return Counter::from_arc(Arc::clone(known));
+            return Counter::from_arc(Arc::<AtomicU64>::clone(known));
         }
         let mut counters = write_lock(&self.0);
         match counters.len() > limits::METRIC_SERIES_MAX {
             true => Counter::noop(),
-            false => Counter::from_arc(Arc::clone(counters.entry(key.to_owned()).or_default())),
+            false => Counter::from_arc(Arc::<AtomicU64>::clone(counters.entry(key.to_owned()).or_default())),
         }
     }
 

@@ -186,7 +186,7 @@ impl MirrorAdmin {
             return Err(format!("{name} has an open transaction or uncommitted records"));
         }
         let (common_end, end) = (Offset(promoted.copied_end), Offset(log.log_end));
-        let aborted = log.aborted_bounds.chunks_exact(2).map(|run| Offset(run[0])..Offset(run[1]));
+        let aborted = log.aborted_bounds.as_chunks().0.iter().map(|&[start, end]| Offset(start)..Offset(end));
         let unshared = aborted.chain(Some(common_end..end).filter(|tail| !tail.is_empty())).collect();
         let kept_to = if Offset(log.compacted_to) > first_unshared {
             // Compaction may have removed a shared record for one that the source lacks or has aborted, so such a log is copied whole.

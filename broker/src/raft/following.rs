@@ -4,7 +4,7 @@
 //! quorum with every entry, reject the brokers' heartbeats, and append more entries to fence those brokers.
 
 use openraft::errors::RaftError;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+use openraft::raft::{AppendEntriesRequest, AppendResult};
 use quire_host::metadata_log::Quorum;
 use quire_protocol::BrokerId;
 use quire_protocol::sync::lock;
@@ -38,7 +38,7 @@ impl Node {
     pub(super) async fn append(
         &self,
         request: AppendEntriesRequest<Types>,
-    ) -> Result<AppendEntriesResponse<Types>, RaftError<Types>> {
+    ) -> Result<AppendResult<Types>, RaftError<Types>> {
         let AppendEntriesRequest { vote, prev_log_id, .. } = request;
         let is_heartbeat = request.entries.is_empty();
         self.record_leader(vote);
@@ -50,8 +50,15 @@ impl Node {
                 lock(&self.following).waiting_since = None;
                 response
             }
-            true = self.may_acknowledge_early(vote, prev_log_id), if is_heartbeat => Ok(AppendEntriesResponse::Success),
+            true = self.may_acknowledge_early(vote, prev_log_id), if is_heartbeat => Ok(Ok(prev_log_id)),
         }
+    }
+
+    /// Returns the vote of the leader of `term`, if this node follows that leader, or is that leader.
+    pub(super) fn leader_of(&self, term: u64) -> Option<Vote> {
+        let announced = lock(&self.following).leader;
+        let mut known = announced.into_iter().chain([self.metrics().vote]);
+        known.find(|vote| vote.committed && vote.leader_id().term == term)
     }
 
     fn record_leader(&self, vote: Vote) {

@@ -80,7 +80,7 @@ impl Node {
         if let Some(nodes) = changed.membership {
             let broker = |node| nodes.get_node(&node).map(|member| member.broker.0);
             let voters = nodes.voter_ids().filter_map(broker).collect_set();
-            let learners = nodes.learner_ids().filter_map(broker).collect_set();
+            let learners = nodes.non_write_voter_ids().filter_map(broker).collect_set();
             tracing::info!(?voters, ?learners, "the brokers of the metadata quorum changed");
         }
         Ok(())

@@ -727,7 +727,7 @@ impl Metadata for RaftMetadata {
             leader: metrics.current_leader.filter(|_| !has_failed).and_then(broker),
             term: metrics.current_term,
             voters: membership.voter_ids().filter_map(broker).collect_map(),
-            learners: membership.learner_ids().filter_map(broker).collect_map(),
+            learners: membership.non_write_voter_ids().filter_map(broker).collect_map(),
             applied: *self.node.applied.borrow(),
             has_failed,
         }

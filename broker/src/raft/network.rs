@@ -12,7 +12,7 @@ use futures_util::future::BoxFuture;
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::RPCOption;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest, VoteRequest,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest, VoteRequest,
     VoteResponse,
 };
 use openraft::{RaftNetworkFactory, RaftNetworkV2};
@@ -132,7 +132,7 @@ impl RaftNetworkV2<Types> for Link {
         &mut self,
         request: AppendEntriesRequest<Types>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<Types>, CallError> {
+    ) -> Result<AppendResult<Types>, CallError> {
         let body = wire::request::Body::Append(convert::from_append(&request));
         let began = Instant::now();
         let called = self.call(body, option.soft_ttl().max(self.append_time)).await;
@@ -143,8 +143,9 @@ impl RaftNetworkV2<Types> for Link {
         }
 
         let wire::response::Body::Append(response) = called? else { return Err(unexpected_response()) };
-        let mut response = convert::to_append_response(response);
-        if let AppendEntriesResponse::HigherVote(theirs) = &mut response {
+        let mut response = convert::to_append_response(response, &request)
+            .map_err(|error| unreachable_error(&error.to_string()))?;
+        if let Err(AppendError::HigherVote(theirs)) = &mut response {
             *theirs = adoptable_vote(&request.vote, self.node, *theirs);
         }
         Ok(response)

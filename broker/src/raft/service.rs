@@ -58,11 +58,15 @@ impl Node {
                 form::response::Body::Append(convert::from_append_response(&response))
             }
             Body::Vote(request) => {
-                let response = self.raft.vote(convert::to_vote_request(request)?).await?;
+                let response =
+                    self.raft.vote(convert::to_vote_request(request, |term| self.leader_of(term))?).await?;
                 form::response::Body::Vote(convert::from_vote_response(&response))
             }
             Body::PreVote(request) => {
-                let response = self.raft.pre_vote(convert::to_vote_request(request)?).await?;
+                let response = self
+                    .raft
+                    .pre_vote(convert::to_vote_request(request, |term| self.leader_of(term))?)
+                    .await?;
                 form::response::Body::Vote(convert::from_vote_response(&response))
             }
             Body::Snapshot(piece) => {

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use openraft::EntryPayload;
 use openraft::entry::RaftEntry as _;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, TransferLeaderError, TransferLeaderRequest,
+    AppendEntriesRequest, AppendError, AppendResult, TransferLeaderError, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use prost::Message;
@@ -201,41 +201,51 @@ pub(super) fn to_append(request: wire::AppendRequest) -> Result<AppendEntriesReq
     })
 }
 
-pub(super) fn from_append_response(response: &AppendEntriesResponse<Types>) -> wire::AppendResponse {
+/// A node appends all entries of a request or none, so a success needs no log id.
+pub(super) fn from_append_response(response: &AppendResult<Types>) -> wire::AppendResponse {
     use wire::append_response::Result as Wire;
     let result = match response {
-        AppendEntriesResponse::Success => Wire::IsSuccess(true),
-        AppendEntriesResponse::PartialSuccess(Some(id)) => Wire::UpTo(from_log_id(id)),
-        // Nothing was appended and nothing conflicts, so the sender retries from the same position.
-        AppendEntriesResponse::PartialSuccess(None) => return wire::AppendResponse { result: None },
-        AppendEntriesResponse::Conflict => Wire::IsConflict(true),
-        AppendEntriesResponse::HigherVote(vote) => Wire::Higher(from_vote(vote)),
+        Ok(_) => Wire::IsSuccess(true),
+        Err(AppendError::Conflict { log_id: _, hint: _ }) => Wire::IsConflict(true),
+        Err(AppendError::HigherVote(vote)) => Wire::Higher(from_vote(vote)),
     };
     wire::AppendResponse { result: Some(result) }
 }
 
-pub(super) fn to_append_response(response: wire::AppendResponse) -> AppendEntriesResponse<Types> {
+pub(super) fn to_append_response(
+    response: wire::AppendResponse,
+    request: &AppendEntriesRequest<Types>,
+) -> Result<AppendResult<Types>, Malformed> {
     use wire::append_response::Result as Wire;
-    match response.result {
-        None => AppendEntriesResponse::PartialSuccess(None),
-        Some(Wire::IsSuccess(_)) => AppendEntriesResponse::Success,
-        Some(Wire::UpTo(id)) => AppendEntriesResponse::PartialSuccess(Some(to_log_id(id))),
-        Some(Wire::IsConflict(_)) => AppendEntriesResponse::Conflict,
-        Some(Wire::Higher(vote)) => AppendEntriesResponse::HigherVote(to_vote(vote)),
-    }
+    Ok(match response.result.ok_or(Malformed::Missing("result"))? {
+        Wire::IsSuccess(_) => Ok(request.last_log_id()),
+        Wire::UpTo(id) => Ok(Some(to_log_id(id))),
+        Wire::IsConflict(_) => {
+            let log_id = request.prev_log_id.ok_or(Malformed::Range("conflict before the first entry"))?;
+            Err(AppendError::Conflict { log_id, hint: None })
+        }
+        Wire::Higher(vote) => Err(AppendError::HigherVote(to_vote(vote))),
+    })
 }
 
 pub(super) fn from_vote_request(request: &VoteRequest<Types>) -> wire::VoteRequest {
     wire::VoteRequest {
         vote: Some(from_vote(&request.vote)),
         last: request.last_log_id.as_ref().map(from_log_id),
-        is_transfer: request.leadership_transfer,
+        is_transfer: request.leadership_transfer_from.is_some(),
     }
 }
 
-pub(super) fn to_vote_request(request: wire::VoteRequest) -> Result<VoteRequest<Types>, Malformed> {
-    let mut given = VoteRequest::new(to_required_vote(request.vote)?, request.last.map(to_log_id));
-    given.leadership_transfer = request.is_transfer;
+/// `leader_of` returns the vote of a term's leader. The target of a transfer campaigns in the term after that of the leader which
+/// chose it, and a term has one leader. So the request need not name that leader.
+pub(super) fn to_vote_request(
+    request: wire::VoteRequest,
+    leader_of: impl FnOnce(u64) -> Option<Vote>,
+) -> Result<VoteRequest<Types>, Malformed> {
+    let mut given = VoteRequest::<Types>::new(to_required_vote(request.vote)?, request.last.map(to_log_id));
+    if request.is_transfer {
+        given.leadership_transfer_from = given.vote.leader_id().term.checked_sub(1).and_then(leader_of);
+    }
     Ok(given)
 }
 
@@ -348,16 +358,40 @@ mod tests {
 
     #[test]
     fn responses_round_trip() {
-        use AppendEntriesResponse::{Conflict, HigherVote, PartialSuccess, Success};
         let id = log_id(3, 4);
-        for reply in
-            [Success, Conflict, PartialSuccess(None), PartialSuccess(Some(id)), HigherVote(Vote::new(5, 7))]
-        {
-            assert_eq!(to_append_response(from_append_response(&reply)), reply);
+        let heartbeat = AppendEntriesRequest {
+            vote: Vote::new_committed(3, 9),
+            prev_log_id: Some(id),
+            entries: Vec::new(),
+            leader_commit: None,
+        };
+        let conflict = AppendError::Conflict { log_id: id, hint: None };
+        for reply in [Ok(Some(id)), Err(conflict), Err(AppendError::HigherVote(Vote::new(5, 7)))] {
+            assert_eq!(to_append_response(from_append_response(&reply), &heartbeat), Ok(reply));
         }
         let vote = VoteResponse::new(Vote::new_committed(3, 9), Some(id), true);
         assert_eq!(to_vote_response(from_vote_response(&vote)), Ok(vote));
         assert_eq!(to_vote_response(wire::VoteResponse::default()), Err(Malformed::Missing("vote")));
+    }
+
+    #[test]
+    fn a_transfer_counts_only_for_a_node_that_knows_the_previous_leader() {
+        let leader = Vote::new_committed(3, 9);
+        let received = |term, transfer_from| {
+            let sent = VoteRequest {
+                leadership_transfer_from: transfer_from,
+                ..VoteRequest::new(Vote::new(term, 7), None)
+            };
+            let received = to_vote_request(from_vote_request(&sent), |term| (term == 3).then_some(leader));
+            received.expect("it is complete").leadership_transfer_from
+        };
+        assert_eq!(received(4, Some(leader)), Some(leader));
+        assert_eq!(received(4, None), None);
+        assert_eq!(
+            received(3, Some(Vote::new_committed(2, 8))),
+            None,
+            "a late request of an earlier leader's target"
+        );
     }
 
     #[test]

@@ -182,9 +182,8 @@ pub fn set_log_aside(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
 }
 
 fn deletes_before_refetch() -> bool {
-    #[cfg(feature = "mutants")]
-    if crate::mutant::deletes_before_refetch() {
-        return true;
+    cfg_select! {
+        feature = "mutants" => crate::mutant::deletes_before_refetch(),
+        _ => false,
     }
-    false
 }

@@ -246,7 +246,7 @@ struct MapPermit<'a>(&'a AtomicUsize);
 impl<'a> MapPermit<'a> {
     fn acquire(count: &'a AtomicUsize, max: usize) -> Option<MapPermit<'a>> {
         count
-            .fetch_update(Ordering::AcqRel, Ordering::Acquire, |live| (live < max).then_some(live + 1))
+            .try_update(Ordering::AcqRel, Ordering::Acquire, |live| (live < max).then_some(live + 1))
             .ok()
             .map(|_| MapPermit(count))
     }

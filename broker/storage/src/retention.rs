@@ -197,7 +197,7 @@ impl Log {
         let Some(uptime_ms) = now.uptime_ms() else { return };
         // The first check comes soon after the log is opened.
         let checked_at_ms = self.record_age_check(uptime_ms).unwrap_or(uptime_ms);
-        let checked_at_ms = Some(checked_at_ms).filter(|_| is_new);
+        let checked_at_ms = is_new.then_some(checked_at_ms);
         let segments = self.segments();
         let written = segments.iter().rev().filter(|segment| !segment.is_empty());
         let _ = written.take_while(|segment| segment.check_growth(checked_at_ms)).count();

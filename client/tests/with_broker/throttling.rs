@@ -119,10 +119,10 @@ async fn full_buffer_fails_nothing_and_blocks_no_request() {
     let producer = app.producer().delivery_timeout(Duration::from_secs(2)).memory_bytes(24 << 20).build();
     let value = bytes::Bytes::from(vec![7; 900_000]);
     let flood = async {
-        for at in 0.. {
+        for at in (0..8).cycle() {
             drop(
                 producer
-                    .enqueue_to("t", partition(at % 8), record(value.clone()))
+                    .enqueue_to("t", partition(at), record(value.clone()))
                     .await
                     .expect("it waits for room"),
             );

@@ -20,7 +20,7 @@ macro_rules! command {
     ($template:literal $(, $value:expr)* $(,)?) => {{
         // The compiler compares the number of values with the template.
         let _ = || format!($template $(, { let _ = stringify!($value); "" })*);
-        $crate::advice::Command::from_template($template, &[$($value.to_string()),*])
+        $crate::advice::Command::from_template($template, &[$(::std::format!("{}", $value)),*])
     }};
 }
 

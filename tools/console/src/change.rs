@@ -6,7 +6,7 @@ use std::time::Duration;
 use axum::extract::State;
 use axum::extract::rejection::StringRejection;
 use axum::routing::{MethodRouter, post};
-use maud::{Markup, Render, html};
+use maud::{Html, ToHtml, html};
 use quire_base::tasks::spawn;
 use quire_command::failure::Failure;
 use serde::de::DeserializeOwned;
@@ -42,7 +42,7 @@ pub struct Preview {
     /// A question, such as "Delete topic flights?".
     pub title: String,
     /// The effect: the result of a dry run, if the change has one.
-    pub effect: Markup,
+    pub effect: Html,
     /// The command that does the same. `None` only if the command line has none.
     pub command: Option<CommandLine>,
     pub confirmation: Confirmation,
@@ -96,7 +96,7 @@ pub fn routes<C: Change>() -> Routes {
 }
 
 /// Renders a form whose submission opens the preview of `C`. A read-only console shows no form.
-pub fn form<C: Change>(context: &Context, fields: Markup) -> Markup {
+pub fn form<C: Change>(context: &Context, fields: Html) -> Html {
     html! {
         @if context.allows_changes() {
             form.change hx-post=(C::PATH) hx-target="#dialog-body" hx-swap="innerHTML" hx-disinherit="*" { (fields) }
@@ -105,7 +105,7 @@ pub fn form<C: Change>(context: &Context, fields: Markup) -> Markup {
 }
 
 /// Renders a button that opens the preview of `change`. A read-only console shows no button.
-pub fn button<C: Change>(context: &Context, change: &C, label: impl Render) -> Markup {
+pub fn button<C: Change>(context: &Context, change: &C, label: impl ToHtml) -> Html {
     html! {
         @if context.allows_changes() {
             button type="button" hx-post={ (C::PATH) "?" (encode(change)) } hx-params="none" hx-target="#dialog-body"

@@ -2,7 +2,7 @@
 
 use std::fmt::Display;
 
-use maud::{Markup, Render, html};
+use maud::{Output, ToHtml, html};
 use quire_command::choice::ClusterChoice;
 use quire_protocol::advice::{Command, shell_quote};
 
@@ -59,14 +59,14 @@ impl Display for CommandLine {
     }
 }
 
-impl Render for CommandLine {
-    fn render(&self) -> Markup {
-        html! {
+impl ToHtml for CommandLine {
+    fn append_html_to(&self, output: &mut Output) {
+        output.push(html! {
             .command {
                 pre tabindex="0" { code { (self.to_string()) } }
                 button.quiet type="button" data-copy { "Copy" }
             }
-        }
+        });
     }
 }
 

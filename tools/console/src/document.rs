@@ -2,7 +2,7 @@
 
 use aws_lc_rs::digest::{SHA256, digest};
 use base64::prelude::{BASE64_STANDARD, Engine};
-use maud::{DOCTYPE, Markup, PreEscaped, html};
+use maud::{DOCTYPE, Html, html};
 
 use crate::assets;
 use crate::view::is_invisible;
@@ -12,7 +12,7 @@ pub use crate::view::{Line, Mark, StaticChart, Stroke, Unit, table, text};
 const UPLOT_LICENSE: &str = include_str!("../assets/vendor/uplot-1.6.32/LICENSE");
 
 /// Renders a document. Its content policy lets it load nothing, and run only the script that draws its charts.
-pub fn render(title: &str, head: Markup, body: Markup) -> String {
+pub fn render(title: &str, head: Html, body: Html) -> String {
     let script = format!(
         "/*\n{UPLOT_LICENSE}\n*/\n{}{}",
         assets::contents("uPlot.iife.min.js"),
@@ -30,9 +30,9 @@ pub fn render(title: &str, head: Markup, body: Markup) -> String {
                 meta name="viewport" content="width=device-width, initial-scale=1";
                 meta http-equiv="Content-Security-Policy" content=(policy);
                 title { (title.replace(is_invisible, "\u{fffd}")) }
-                style { (PreEscaped(assets::contents(".css"))) }
+                style { (Html::from_already_escaped(assets::contents(".css"))) }
                 // A module runs after the body has been parsed.
-                script type="module" { (PreEscaped(script)) }
+                script type="module" { (Html::from_already_escaped(script)) }
                 (head)
             }
             body { main { (body) } }

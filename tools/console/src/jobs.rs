@@ -7,7 +7,7 @@ use std::time::Duration;
 use axum::extract::{Path, State};
 use axum::response::Response;
 use axum::routing::{get, post};
-use maud::{Markup, html};
+use maud::{Html, html};
 use quire_base::tasks::spawn;
 use quire_command::failure::Failure;
 use quire_protocol::sync::lock;
@@ -42,7 +42,7 @@ pub struct Job {
 struct Status {
     progress: String,
     fraction_done: Option<f64>,
-    details: Markup,
+    details: Html,
     is_stop_requested: bool,
     continuation: Option<CommandLine>,
     result: Option<Result<String, Failure>>,
@@ -93,7 +93,7 @@ impl Jobs {
     }
 
     /// Renders a link to each running job.
-    pub fn running_links(&self) -> Markup {
+    pub fn running_links(&self) -> Html {
         html! {
             @for job in self.lock().iter().filter(|job| job.is_running()) {
                 p.notice { "Running: " a href=(job.address()) { (view::text(&job.title)) } }
@@ -123,7 +123,7 @@ impl Job {
     }
 
     /// Replaces the figures and tables below the progress. They remain after the job has ended.
-    pub fn show_details(&self, details: Markup) {
+    pub fn show_details(&self, details: Html) {
         self.status.send_modify(|status| status.details = details);
     }
 
@@ -140,7 +140,7 @@ impl Job {
         format!("/jobs/{}", self.id)
     }
 
-    fn updates(&self) -> [(&'static str, Markup); 3] {
+    fn updates(&self) -> [(&'static str, Html); 3] {
         let status = self.status.borrow();
         let progress = html! {
             @match &status.result {

@@ -10,7 +10,7 @@ use axum::response::sse::{Event, Sse};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use futures_util::stream::{self, Stream, StreamExt};
-use maud::{Markup, html};
+use maud::{Html, html};
 use quire_command::failure::Failure;
 use tokio::time::{Instant, sleep_until, timeout};
 
@@ -31,7 +31,7 @@ pub struct Update {
 }
 
 impl Update {
-    pub fn new(name: &'static str, content: Markup) -> Update {
+    pub fn new(name: &'static str, content: Html) -> Update {
         Update { name, html: content.into_string(), cursor: None }
     }
 

@@ -435,7 +435,7 @@ async fn replay(
         *continuation = rest.filter(|_| count != Some(0)).map(|rest| RemainingReplay {
             rest,
             count,
-            found_partitioner: Some(copy.partitioner()).filter(|_| args.partitioner.is_none()),
+            found_partitioner: args.partitioner.is_none().then_some(copy.partitioner()),
         });
     }
     let lacks_history = matches!(&run.sink, Sink::Copy(copy) if copy.lacks_history());

@@ -65,7 +65,7 @@ impl CreditPool {
     fn lend(&self, bytes: usize) -> usize {
         let after = |lent: usize| self.capacity.min(lent + bytes);
         let (Ok(before) | Err(before)) =
-            self.lent.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |lent| Some(after(lent)));
+            self.lent.try_update(Ordering::Relaxed, Ordering::Relaxed, |lent| Some(after(lent)));
         after(before) - before
     }
 

@@ -79,7 +79,10 @@ async fn load_frames(
             let header = header.ok_or_else(|| {
                 ArchiveError::damaged(&object.name, object.offsets.clone(), "a block ends inside a frame")
             })?;
-            frames.extend(Some(block.split_to(header.frame_len())).filter(|_| header.next_offset() > from));
+            let frame = block.split_to(header.frame_len());
+            if header.next_offset() > from {
+                frames.push(frame);
+            }
         }
     }
     Ok(frames)

@@ -167,10 +167,7 @@ pub(crate) fn log_options(config: &TopicConfig, assignment: &Assignment, limits:
 /// Returns the clocks by which retention measures the age of records.
 pub(crate) fn retention_clocks(now: Now) -> RetentionClocks {
     let uptime = now.time.since(Time::ZERO);
-    RetentionClocks {
-        wall: now.timestamp,
-        uptime: Some(uptime).filter(|_| !mutant::is_on(Mutant::TrustedClock)),
-    }
+    RetentionClocks { wall: now.timestamp, uptime: (!mutant::is_on(Mutant::TrustedClock)).then_some(uptime) }
 }
 
 fn compaction_settings(config: &TopicConfig) -> CompactionSettings {

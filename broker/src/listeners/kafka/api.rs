@@ -15,7 +15,6 @@ use tokio::time::timeout;
 
 use super::client::Client;
 use super::frames::{CloseReason, Request};
-use super::offset_codec::{self, TOPIC_ID_VERSION, TXN_TOPIC_ID_VERSION};
 use super::outcomes::{ErrorCodes, HasErrors};
 use super::{
     acls, classic_group, client_quotas, configs, consumer_group, delete_records, elections, epochs, fetch,
@@ -442,7 +441,6 @@ async fn dispatch<'a>(client: &'a Client, request: &mut Request) -> Result<Encod
             let client_id = std::mem::take(&mut request.client_id);
             let request = match head.version {
                 1 => decode_with(request, offset_commit::decode_v1)?,
-                TOPIC_ID_VERSION => decode_with(request, offset_codec::decode_commit)?,
                 _ => decode(request)?,
             };
             // The response of version 1 is that of version 2.
@@ -451,22 +449,12 @@ async fn dispatch<'a>(client: &'a Client, request: &mut Request) -> Result<Encod
                 &offset_commit::commit(client, &client_id, request, head.version).await,
             )
         }
-        TXN_OFFSET_COMMIT if head.version == TXN_TOPIC_ID_VERSION => {
-            let (request, ids) = decode_with(request, offset_codec::decode_txn_commit)?;
-            let response = txn_offset_commit::commit(client, request, &ids, head.version).await;
-            let mut bytes = head.start_response(0);
-            offset_codec::encode_txn_commit(&mut bytes, &response, &ids);
-            Ok(EncodedResponse { errors: response.errors(), ..EncodedResponse::of(bytes) })
-        }
         TXN_OFFSET_COMMIT => {
-            head.encode(&txn_offset_commit::commit(client, decode(request)?, &[], head.version).await)
+            head.encode(&txn_offset_commit::commit(client, decode(request)?, head.version).await)
         }
         OFFSET_FETCH => {
             let client_id = std::mem::take(&mut request.client_id);
-            let request = match head.version {
-                TOPIC_ID_VERSION => decode_with(request, offset_codec::decode_fetch)?,
-                _ => decode(request)?,
-            };
+            let request = decode(request)?;
             head.encode(&offset_commit::fetch(client, &client_id, request, head.version).await)
         }
         INIT_PRODUCER_ID => {
@@ -507,23 +495,17 @@ async fn dispatch<'a>(client: &'a Client, request: &mut Request) -> Result<Encod
         LIST_PARTITION_REASSIGNMENTS => head.encode(&replicas::list_reassignments(client, decode(request)?)),
         OFFSET_DELETE => head.encode(&group_admin::delete_offsets(client, decode(request)?).await),
         DESCRIBE_SHARE_GROUP_OFFSETS => {
-            let request = decode_with(request, share::codec::decode_describe_offsets)?;
-            let (response, lags) = share::offsets::describe(client, request).await;
-            Ok(share::codec::encode_describe_offsets(head, &response, &lags))
+            head.encode(&share::offsets::describe(client, decode(request)?).await)
         }
         ALTER_SHARE_GROUP_OFFSETS => head.encode(&share::offsets::alter(client, decode(request)?).await),
         DELETE_SHARE_GROUP_OFFSETS => head.encode(&share::offsets::delete(client, decode(request)?).await),
         SHARE_FETCH => {
-            let (session, options) = decode_with(request, |body| {
-                share::codec::decode_fetch(&client.caller.image(), body, head.version)
-            })?;
+            let (session, options) = share::codec::parse_fetch(&client.caller.image(), decode(request)?);
             let outcome = share::fetch::respond(client, &request.client_id, session, options).await;
             Ok(share::codec::encode_session_response(client, head, outcome))
         }
         SHARE_ACKNOWLEDGE => {
-            let request = decode_with(request, |body| {
-                share::codec::decode_acknowledge(&client.caller.image(), body, head.version)
-            })?;
+            let request = share::codec::parse_acknowledge(&client.caller.image(), decode(request)?);
             let outcome = share::acknowledge::respond(client, request).await;
             Ok(share::codec::encode_session_response(client, head, outcome))
         }

@@ -47,7 +47,6 @@ mod listener;
 mod markers;
 mod metadata;
 mod oauthbearer;
-mod offset_codec;
 mod offset_commit;
 mod offsets;
 mod operations;

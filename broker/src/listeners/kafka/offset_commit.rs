@@ -33,11 +33,12 @@ use super::classic_group::{GroupError, member_identity, send_to_group};
 use super::client::Client;
 use super::concurrently::concurrently;
 use super::metadata::str_bytes;
-use super::offset_codec::TOPIC_ID_VERSION;
 use super::partitions::{self, topic_partition};
 use super::{deleted_assignment, errors};
 use crate::handlers::authorized::{ToConsume, ToDescribe};
 
+/// The first version of OffsetCommit and OffsetFetch with topic ids.
+const TOPIC_ID_VERSION: i16 = 10;
 /// The first OffsetFetch version with a top-level error code, and the first with several groups.
 const TOP_LEVEL_ERROR_VERSION: i16 = 2;
 const MULTI_GROUP_VERSION: i16 = 8;

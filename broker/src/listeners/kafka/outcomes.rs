@@ -76,6 +76,7 @@ error_codes! {
     DeleteGroupsResponse [results];
     DeleteRecordsResponse [topics partitions];
     DeleteShareGroupOffsetsResponse [] [responses];
+    DescribeShareGroupOffsetsResponse [groups] [groups topics partitions];
     DeleteTopicsResponse [responses];
     DescribeAclsResponse [];
     DescribeClientQuotasResponse [];

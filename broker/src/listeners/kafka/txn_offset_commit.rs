@@ -12,7 +12,6 @@ use quire_engine::group::request::{Commit, OffsetToCommit};
 use quire_engine::transaction::request::{Enlistment, TransactionalProducer};
 use quire_protocol::batch::ProducerIdentity;
 use quire_protocol::{ProducerEpoch, ProducerId, TopicId};
-use uuid::Uuid;
 
 use super::classic_group::member_identity;
 use super::client::Client;
@@ -26,16 +25,17 @@ use crate::handlers::transactional_offsets::{AuthorizedCommit, CommitError};
 const ADDS_GROUP_VERSION: i16 = 5;
 /// The first version whose clients handle GROUP_ID_NOT_FOUND and STALE_MEMBER_EPOCH.
 const CONSUMER_ERRORS_VERSION: i16 = 6;
+/// The first version with topic ids.
+const TOPIC_ID_VERSION: i16 = 6;
 
-/// Stores offsets that take effect if the transaction commits, one result each. `topic_ids` is empty in versions with names.
+/// Stores offsets that take effect if the transaction commits, one result each.
 pub(super) async fn commit(
     client: &Client,
     request: TxnOffsetCommitRequest,
-    topic_ids: &[Uuid],
     version: i16,
 ) -> TxnOffsetCommitResponse {
     // The error codes are in request order.
-    let (mut codes, for_all) = match store(client, &request, topic_ids, version).await {
+    let (mut codes, for_all) = match store(client, &request, version).await {
         Ok(codes) => (codes.into_iter(), errors::UNKNOWN_SERVER_ERROR),
         Err(error) => (Vec::new().into_iter(), error_code(error, version)),
     };
@@ -45,7 +45,10 @@ pub(super) async fn commit(
                 .with_partition_index(partition.partition_index)
                 .with_error_code(codes.next().unwrap_or(for_all))
         });
-        TxnOffsetCommitResponseTopic::default().with_partitions(partitions.collect()).with_name(topic.name)
+        TxnOffsetCommitResponseTopic::default()
+            .with_partitions(partitions.collect())
+            .with_name(topic.name)
+            .with_topic_id(topic.topic_id)
     });
     TxnOffsetCommitResponse::default().with_topics(topics.collect())
 }
@@ -54,16 +57,17 @@ pub(super) async fn commit(
 async fn store(
     client: &Client,
     request: &TxnOffsetCommitRequest,
-    topic_ids: &[Uuid],
     version: i16,
 ) -> Result<Vec<i16>, CommitError> {
     let group = request.group_id.as_str();
     let instance = request.group_instance_id.as_ref();
-    let has_member = request.generation_id >= 0 || !request.member_id.is_empty() || instance.is_some();
+    let has_member =
+        request.generation_id_or_member_epoch >= 0 || !request.member_id.is_empty() || instance.is_some();
     let mut commit = Commit {
         group: group.into(),
-        sender: has_member
-            .then(|| member_identity(client, &request.member_id, request.generation_id, instance)),
+        sender: has_member.then(|| {
+            member_identity(client, &request.member_id, request.generation_id_or_member_epoch, instance)
+        }),
         offsets: Vec::new(),
         may_rewind: true,
         principal: client.caller.principal.as_str().into(),
@@ -80,10 +84,10 @@ async fn store(
 
     let image = client.caller.image();
     let mut rejections = Vec::new();
-    for (index, topic) in request.topics.iter().enumerate() {
+    for topic in &request.topics {
+        let id = (version >= TOPIC_ID_VERSION).then_some(topic.topic_id);
         let found =
-            partitions::authorize_either::<ToConsume>(client, &topic.name, topic_ids.get(index).copied())
-                .map(|topic| topic.id());
+            partitions::authorize_either::<ToConsume>(client, &topic.name, id).map(|topic| topic.id());
         for partition in &topic.partitions {
             let checked = found.and_then(|topic| to_offset(&image, topic, partition));
             rejections.push(checked.as_ref().err().copied());

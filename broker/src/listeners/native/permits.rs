@@ -35,7 +35,7 @@ impl StreamPermits {
             let is_growing = (limits::STREAMS_INITIAL..limits::STREAMS_MAX).contains(&permitted);
             (is_growing && open > permitted / 2).then(|| (permitted * 2).min(limits::STREAMS_MAX))
         };
-        let before = self.permitted.fetch_update(Ordering::AcqRel, Ordering::Acquire, more);
+        let before = self.permitted.try_update(Ordering::AcqRel, Ordering::Acquire, more);
         before.ok().and_then(more)
     }
 

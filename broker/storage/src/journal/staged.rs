@@ -43,11 +43,7 @@ impl StagedFrames {
             let wanted = end.max(2 * self.allocated_bytes);
             let more = wanted - self.allocated_bytes;
             let within_budget = |used: usize| Some(used + more).filter(|total| *total <= self.used_bytes_max);
-            if self
-                .budget
-                .used_bytes
-                .fetch_update(Ordering::Relaxed, Ordering::Relaxed, within_budget)
-                .is_err()
+            if self.budget.used_bytes.try_update(Ordering::Relaxed, Ordering::Relaxed, within_budget).is_err()
             {
                 return false;
             }

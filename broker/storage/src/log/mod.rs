@@ -702,7 +702,7 @@ impl Log {
                 }
                 None => {
                     // A running roll provides the space. A second one would leave an empty segment.
-                    self.maintenance.due.space = Some(wanted).filter(|_| !self.maintenance.is_rolling());
+                    self.maintenance.due.space = (!self.maintenance.is_rolling()).then_some(wanted);
                     Err(AppendErrorKind::NoSpaceYet)
                 }
             },

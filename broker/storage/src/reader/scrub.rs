@@ -128,7 +128,7 @@ impl LogReader {
         if is_at_end && ends_early {
             return Err(source.corruption_error(next, position, "the segment ends before its last record"));
         }
-        let place = Some((segment.name(), position)).filter(|_| !is_at_end);
+        let place = (!is_at_end).then_some((segment.name(), position));
         Ok(ScrubStepResult { bytes: position - start, rest: Some(Scrub { next, place, chain }) })
     }
 }

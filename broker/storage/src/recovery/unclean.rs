@@ -308,11 +308,10 @@ fn segment_to_scan<'a>(
 
 /// Whether a test has asked to reuse files whose sync failed.
 fn keeps_failed_files() -> bool {
-    #[cfg(feature = "mutants")]
-    if crate::mutant::keeps_failed_files() {
-        return true;
+    cfg_select! {
+        feature = "mutants" => crate::mutant::keeps_failed_files(),
+        _ => false,
     }
-    false
 }
 
 struct ScannedLog<'a> {

@@ -33,7 +33,10 @@ pub(crate) fn store(disk: &dyn Disk, dir: &Path, holes: &[Range<Offset>]) -> io:
 /// Loads the holes. An unusable file has none, and the damage is then found again by reading.
 pub(crate) fn load(disk: &dyn Disk, dir: &Path) -> Vec<Range<Offset>> {
     let body = small_file::load(disk, dir, FILE_NAME, FORMAT).unwrap_or_default();
-    body.chunks_exact(ENTRY_LEN)
+    body.as_chunks::<ENTRY_LEN>()
+        .0
+        .iter()
+        .map(|entry| &entry[..])
         .map(|mut entry| Offset(entry.get_u64_le())..Offset(entry.get_u64_le()))
         .collect()
 }

@@ -124,17 +124,18 @@ impl TransactionSnapshot {
         let (open, blocks) = (body.try_get_u32_le().ok()? as usize, body.try_get_u32_le().ok()? as usize);
         let (open, rest) = body.split_at_checked(open.checked_mul(OPEN_LEN)?)?;
         let (blocks, tail) = rest.split_at_checked(blocks.checked_mul(ENTRY_LEN)?)?;
-        let open = open.chunks_exact(OPEN_LEN).map(|mut bytes| OpenTransaction {
-            producer: ProducerIdentity {
-                id: ProducerId(bytes.get_u64_le()),
-                epoch: ProducerEpoch(bytes.get_u16_le()),
-            },
-            first_offset: Offset(bytes.get_u64_le()),
-            started_at: Timestamp(bytes.get_i64_le()),
-        });
+        let open =
+            open.as_chunks::<OPEN_LEN>().0.iter().map(|bytes| &bytes[..]).map(|mut bytes| OpenTransaction {
+                producer: ProducerIdentity {
+                    id: ProducerId(bytes.get_u64_le()),
+                    epoch: ProducerEpoch(bytes.get_u16_le()),
+                },
+                first_offset: Offset(bytes.get_u64_le()),
+                started_at: Timestamp(bytes.get_i64_le()),
+            });
         let mut aborted = AbortedIndex::default();
         aborted.forget_before(complete_from);
-        aborted.blocks.extend(blocks.chunks_exact(ENTRY_LEN).map(Block::decode));
+        aborted.blocks.extend(blocks.as_chunks::<ENTRY_LEN>().0.iter().map(|bytes| Block::decode(bytes)));
         aborted.tail.extend(AbortedEntry::decode_all(tail)?);
         Some(TransactionSnapshot { covers, open: open.collect(), aborted })
     }
@@ -184,9 +185,10 @@ impl AbortedEntry {
     }
 
     fn decode_all(bytes: &[u8]) -> Option<impl Iterator<Item = AbortedEntry> + '_> {
-        let entries = bytes.chunks_exact(ENTRY_LEN);
-        entries.remainder().is_empty().then(|| {
-            entries.map(|mut bytes| {
+        let (entries, rest) = bytes.as_chunks::<ENTRY_LEN>();
+        rest.is_empty().then(|| {
+            entries.iter().map(|bytes| {
+                let mut bytes = &bytes[..];
                 let producer = ProducerId(bytes.get_u64_le());
                 let [first_offset, marker_offset, oldest_open] =
                     std::array::from_fn(|_| Offset(bytes.get_u64_le()));

@@ -194,6 +194,7 @@ mod tests {
 
     /// The builder panics if any crate of the workspace turns on a second provider.
     #[test]
+    #[expect(deprecated, reason = "programs that use the client may still call this builder")]
     fn programs_need_not_name_a_provider() {
         assert!(!rustls::ClientConfig::builder().crypto_provider().cipher_suites.is_empty());
     }

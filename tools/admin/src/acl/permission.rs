@@ -82,7 +82,7 @@ impl Permission {
     /// Returns `view` on everything, or `member` on the groups with a prefix. An empty prefix selects all.
     pub fn of_role(principal: &str, role: PermissionOperation, prefix: &str) -> Permission {
         let scope = Scope { resource_type: ResourceType::Group, name: prefix, is_prefix: true };
-        Permission::Entries(build_entries(principal, role, Some(scope).filter(|_| !prefix.is_empty())))
+        Permission::Entries(build_entries(principal, role, (!prefix.is_empty()).then_some(scope)))
     }
 
     /// Stores the permission.

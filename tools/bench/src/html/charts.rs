@@ -1,6 +1,6 @@
 //! The sections of a page that consist of charts: throughput, latency and cost.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use quire_command::output::counted;
 use quire_console::document::{Line, StaticChart, Stroke, Unit};
 
@@ -11,7 +11,7 @@ use crate::report::{LatencyKind, Report, Run, Second, Throughput};
 /// Above this many cores the capacity line is omitted, because it would flatten the usage curve.
 const CAPACITY_LINE_CORES_MAX: u32 = 8;
 
-pub fn sections(reports: &[Report]) -> Markup {
+pub fn sections(reports: &[Report]) -> Html {
     let produced =
         throughput(reports, "Produced", |run| run.produced, |at| [at.produced_records, at.produced_bytes]);
     let consumed =
@@ -19,8 +19,9 @@ pub fn sections(reports: &[Report]) -> Markup {
     let memory =
         timeline::chart(reports, "memory", Unit::Bytes, |at, _| Some(at.broker_memory_bytes? as f64));
     let syncs = timeline::chart(reports, "syncs", Unit::Count, |at, length| Some(at.syncs? as f64 / length));
+    let throughput = html! { (produced) (consumed) };
     html! {
-        @if !produced.0.is_empty() || !consumed.0.is_empty() { h2 { "Throughput" } (produced) (consumed) }
+        @if !throughput.clone().into_string().is_empty() { h2 { "Throughput" } (throughput) }
         (latency(reports, "Latency until acknowledged", LatencyKind::Acknowledgement))
         (latency(reports, "Latency end to end", LatencyKind::EndToEnd))
         h2 { "Cost" }
@@ -49,7 +50,7 @@ fn throughput(
     title: &str,
     total: fn(&Run) -> Option<Throughput>,
     records_and_bytes: fn(&Second) -> [u64; 2],
-) -> Markup {
+) -> Html {
     let [mut records, bytes] = [(0, Unit::Count), (1, Unit::BytesPerSecond)].map(|(index, unit)| {
         let rates = |run: &Run| {
             timeline::points(run, |at, length| {
@@ -69,7 +70,7 @@ fn throughput(
     }
 }
 
-fn latency(reports: &[Report], heading: &str, kind: LatencyKind) -> Markup {
+fn latency(reports: &[Report], heading: &str, kind: LatencyKind) -> Html {
     let percentiles = distribution::percentiles(reports, kind);
     let [p50, mut over_time] = [(0, "p50"), (1, "p99")].map(|(index, name)| {
         timeline::chart(reports, name, Unit::Microseconds, |at, _| {
@@ -98,7 +99,7 @@ fn latency(reports: &[Report], heading: &str, kind: LatencyKind) -> Markup {
 }
 
 /// Explains where the latency starts and ends.
-fn explain_latency(report: &Report, kind: LatencyKind) -> Markup {
+fn explain_latency(report: &Report, kind: LatencyKind) -> Html {
     let end = match kind {
         LatencyKind::Acknowledgement => "until the producer receives the acknowledgement",
         LatencyKind::EndToEnd => "until a consumer receives the record",
@@ -116,7 +117,7 @@ fn explain_latency(report: &Report, kind: LatencyKind) -> Markup {
 }
 
 /// Charts the sum of client and broker. A single report also shows each of them, and the machine's capacity.
-fn processor(reports: &[Report]) -> Markup {
+fn processor(reports: &[Report]) -> Html {
     let mut chart = timeline::chart(reports, "total", Unit::Count, |at, length| {
         Some((at.client_cpu_seconds + at.broker_cpu_seconds.unwrap_or(0.0)) / length)
     });

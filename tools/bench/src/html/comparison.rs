@@ -1,6 +1,6 @@
 //! The HTML page that compares several reports.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use quire_console::document::{table, text};
 
 use super::{charts, elements, tables};
@@ -33,7 +33,7 @@ pub fn title(reports: &[Report]) -> String {
     }
 }
 
-pub fn page(reports: &[Report], warnings: Markup) -> Markup {
+pub fn page(reports: &[Report], warnings: Html) -> Html {
     let (differing, is_overlaid) = (setting::differing(reports), reports.len() <= OVERLAID_MAX);
     let differing_of =
         |index: usize| differing.iter().map(|(name, values)| (*name, values[index].clone())).collect();
@@ -91,7 +91,7 @@ pub fn page(reports: &[Report], warnings: Markup) -> Markup {
 }
 
 /// Shows one figure as a bar for each report, labelled with the report's values of `settings`.
-fn bars(reports: &[Report], figure: &Figure, settings: &[(&str, Vec<String>)]) -> Markup {
+fn bars(reports: &[Report], figure: &Figure, settings: &[(&str, Vec<String>)]) -> Html {
     let measured: Vec<_> = reports.iter().map(|report| figure.values_in(report)).collect();
     let Some(largest) = measured.iter().flatten().map(|this| this.spread.max).reduce(f64::max) else {
         return html! {};
@@ -120,7 +120,7 @@ fn bars(reports: &[Report], figure: &Figure, settings: &[(&str, Vec<String>)]) -
 }
 
 /// A report's letter, with the colour of its lines and bars.
-fn chip(reports: &[Report], index: usize) -> Markup {
+fn chip(reports: &[Report], index: usize) -> Html {
     html! { span.chip style={ "border-color: var(--series-" (colour(reports, index)) ")" } { (report_label(index)) } }
 }
 

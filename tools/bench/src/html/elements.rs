@@ -1,6 +1,6 @@
 //! The elements that both kinds of page use.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use quire_command::output::counted;
 use quire_command::time;
 use quire_console::document::text;
@@ -11,7 +11,7 @@ use crate::report::Report;
 use crate::{network, setting};
 
 /// Shows when a report was measured, and how far its figures can be trusted.
-pub fn badges(report: &Report) -> Markup {
+pub fn badges(report: &Report) -> Html {
     let repetitions = report.runs.len();
     html! {
         .actions {
@@ -36,12 +36,12 @@ pub fn badges(report: &Report) -> Markup {
     }
 }
 
-pub fn warning_box(heading: &str, lines: &[String]) -> Markup {
+pub fn warning_box(heading: &str, lines: &[String]) -> Html {
     html! { @if !lines.is_empty() { .notice.warning { strong { (heading) } @for line in lines { p { (text(line)) } } } } }
 }
 
 /// A bar from zero to the median, with a tick for each repetition. The full width stands for `largest`.
-pub fn spread_bar(unit: Unit, measured: &FigureValues, largest: f64, colour: usize) -> Markup {
+pub fn spread_bar(unit: Unit, measured: &FigureValues, largest: f64, colour: usize) -> Html {
     let x = |value: f64| format!("{:.1}%", (value / largest.max(f64::MIN_POSITIVE)).clamp(0.0, 1.0) * 100.0);
     let values = Vec::from_iter(measured.values.iter().map(|value| unit.show(*value))).join(", ");
     html! {
@@ -53,12 +53,12 @@ pub fn spread_bar(unit: Unit, measured: &FigureValues, largest: f64, colour: usi
     }
 }
 
-pub fn range(unit: Unit, FigureValues { values, spread, .. }: &FigureValues) -> Markup {
+pub fn range(unit: Unit, FigureValues { values, spread, .. }: &FigureValues) -> Html {
     html! { small { @if values.len() > 1 { (unit.show(spread.min)) " – " (unit.show(spread.max)) } @else { "one repetition" } } }
 }
 
 /// The command line that reproduces the report, marked up to wrap between flags.
-pub fn command(report: &Report) -> Markup {
+pub fn command(report: &Report) -> Html {
     let command = setting::repro_command(&report.settings);
     html! {
         .notice.neutral {
@@ -71,7 +71,7 @@ pub fn command(report: &Report) -> Markup {
     }
 }
 
-pub fn glossary() -> Markup {
+pub fn glossary() -> Html {
     html! {
         h2 { "How to read this" }
         dl {

@@ -14,7 +14,7 @@ mod timeline;
 
 use std::path::Path;
 
-use maud::{PreEscaped, html};
+use maud::{Html, html};
 use quire_command::failure::Failure;
 use quire_console::document;
 
@@ -44,8 +44,8 @@ pub fn render(reports: &[Report], missing: &[FailedCombination]) -> String {
     let version = env!("CARGO_PKG_VERSION");
     let head = html! {
         meta name="generator" content={ "quire bench " (version) };
-        style { (PreEscaped(STYLE)) }
-        (PreEscaped([DATA_BEGIN, &embeddable_json(reports), DATA_END].concat()))
+        style { (Html::from_already_escaped_const(STYLE)) }
+        (Html::from_already_escaped([DATA_BEGIN, &embeddable_json(reports), DATA_END].concat()))
     };
     let body = html! {
         (content)

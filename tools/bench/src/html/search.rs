@@ -1,6 +1,6 @@
 //! The section on a search: its answer, and the latency at each rate.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use quire_console::document::{Line, Mark, StaticChart, Stroke, Unit, text};
 
 use super::distribution::on_log_axis;
@@ -13,7 +13,7 @@ use crate::verdict;
 const COLOURS: usize = 6;
 
 /// Renders nothing if no report has a search.
-pub fn section(reports: &[Report]) -> Markup {
+pub fn section(reports: &[Report]) -> Html {
     let prefix =
         |index: usize| if reports.len() > 1 { format!("{} ", report_label(index)) } else { String::new() };
     let mut chart = StaticChart::new(Unit::Count, Unit::Microseconds, Vec::new());

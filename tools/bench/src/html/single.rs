@@ -1,6 +1,6 @@
 //! The page of a single report.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use quire_command::output::counted;
 use quire_console::document::text;
 
@@ -22,7 +22,7 @@ const TILES: [(&str, &str, &str); 9] = [
     ("syncs_per_batch", "a record ", "syncs_per_record"),
 ];
 
-pub fn page(report: &Report, warnings: Markup) -> Markup {
+pub fn page(report: &Report, warnings: Html) -> Html {
     let verified = |count: fn(&Verification) -> u64| {
         report.runs.iter().filter_map(|run| run.verification.as_ref()).map(count).fold(0, u64::saturating_add)
     };
@@ -58,7 +58,7 @@ pub fn page(report: &Report, warnings: Markup) -> Markup {
     }
 }
 
-fn tile(report: &Report, (key, second_label, second_key): (&str, &str, &str)) -> Option<Markup> {
+fn tile(report: &Report, (key, second_label, second_key): (&str, &str, &str)) -> Option<Html> {
     let figure = Figure::by_key(key)?;
     let measured = figure.values_in(report)?;
     let median = figure.unit.show(measured.spread.median);

@@ -1,6 +1,6 @@
 //! The tables of the HTML report.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use quire_command::output;
 use quire_console::document::{table, text};
 
@@ -14,7 +14,7 @@ use crate::setting::Row;
 const EMPTY_CELL: &str = "–";
 
 /// Returns a table with one column per report. Rows whose values differ are highlighted.
-pub fn side_by_side(name: &str, columns: impl IntoIterator<Item = Vec<Row>>) -> Markup {
+pub fn side_by_side(name: &str, columns: impl IntoIterator<Item = Vec<Row>>) -> Html {
     let columns = Vec::from_iter(columns);
     let rows = html! {
         @for (index, (name, first)) in columns[0].iter().enumerate() {
@@ -29,7 +29,7 @@ pub fn side_by_side(name: &str, columns: impl IntoIterator<Item = Vec<Row>>) -> 
 }
 
 /// Returns a table of every figure's median, minimum and maximum.
-pub fn figures(report: &Report) -> Markup {
+pub fn figures(report: &Report) -> Html {
     let rows = html! {
         @for (figure, spread) in FIGURES.iter().filter_map(|figure| Some((figure, figure.values_in(report)?.spread))) {
             tr {
@@ -42,7 +42,7 @@ pub fn figures(report: &Report) -> Markup {
 }
 
 /// Returns a table with one row per repetition.
-pub fn repetitions(report: &Report) -> Markup {
+pub fn repetitions(report: &Report) -> Html {
     let known: Vec<&Figure> = FIGURES.iter().filter(|figure| has_run_column(figure, report)).collect();
     let median = (report.runs.len() > 1).then(|| median_run(report));
     let rows = html! {
@@ -62,7 +62,7 @@ pub fn repetitions(report: &Report) -> Markup {
 }
 
 /// Returns a table of every figure of every report, with its ratio to the first report and its significance.
-pub fn comparison(reports: &[Report]) -> Markup {
+pub fn comparison(reports: &[Report]) -> Html {
     let cell = |figure: &Figure, index: usize| {
         let Some(this) = figure.values_in(&reports[index]) else { return html! { (EMPTY_CELL) } };
         html! {
@@ -82,7 +82,7 @@ pub fn comparison(reports: &[Report]) -> Markup {
     panel("Figure", (0..reports.len()).map(report_label), "number", rows)
 }
 
-fn ratio(Comparison { ratio, verdict }: Comparison) -> Markup {
+fn ratio(Comparison { ratio, verdict }: Comparison) -> Html {
     let class = match verdict {
         Significance::Better => "good",
         Significance::Worse => "bad",
@@ -92,7 +92,7 @@ fn ratio(Comparison { ratio, verdict }: Comparison) -> Markup {
 }
 
 /// Puts a table into a box. Its first column is `name`; the others have `titles` and `class`.
-fn panel(name: &str, titles: impl IntoIterator<Item = String>, class: &str, rows: Markup) -> Markup {
+fn panel(name: &str, titles: impl IntoIterator<Item = String>, class: &str, rows: Html) -> Html {
     let titles = Vec::from_iter(titles);
     let mut columns = vec![(name, "")];
     columns.extend(titles.iter().map(|title| (title.as_str(), class)));

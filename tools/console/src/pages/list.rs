@@ -4,7 +4,7 @@ use std::cmp::Ordering;
 
 use axum::response::Response;
 use futures_util::StreamExt;
-use maud::{Markup, html};
+use maud::{Html, html};
 use quire_command::failure::Failure;
 use quire_command::output::thousands;
 use serde::{Deserialize, Serialize};
@@ -30,7 +30,7 @@ pub struct Column<R> {
     /// As for [`view::table`].
     pub class: &'static str,
     pub compare: fn(&R, &R) -> Ordering,
-    pub cell: fn(&R) -> Markup,
+    pub cell: fn(&R) -> Html,
 }
 
 pub struct List<R: 'static> {
@@ -46,7 +46,7 @@ pub struct List<R: 'static> {
     /// Whether a row follows all others in any order.
     pub is_last: fn(&R) -> bool,
     /// Notices above the table.
-    pub notices: fn(&Traffic) -> Markup,
+    pub notices: fn(&Traffic) -> Html,
     /// Explains the figures, below the table.
     pub footnote: &'static str,
     /// The text for a list without rows.
@@ -58,7 +58,7 @@ impl<R> List<R> {
         &self,
         context: &Context,
         params: &ListParams,
-        actions: Markup,
+        actions: Html,
     ) -> Result<Page, PageError> {
         self.parse_order(params)?;
         let reading = context.monitor.traffic.read().await;
@@ -92,7 +92,7 @@ impl<R> List<R> {
         Ok((column, key != sort))
     }
 
-    fn render(&self, reading: &Reading<Traffic>, params: &ListParams) -> Markup {
+    fn render(&self, reading: &Reading<Traffic>, params: &ListParams) -> Html {
         match (reading, self.parse_order(params)) {
             (Reading::Pending, _) => view::empty_state("Waiting for the cluster…"),
             (Reading::Failed(failure), _) => html! { .padded { (view::failure(failure)) } },
@@ -108,7 +108,7 @@ impl<R> List<R> {
         all: &[R],
         params: &ListParams,
         (sorted_by, is_descending): (&Column<R>, bool),
-    ) -> Markup {
+    ) -> Html {
         let filter = params.filter.as_deref().unwrap_or_default().trim().to_lowercase();
         let mut rows: Vec<_> = all.iter().filter(|row| (self.matches)(row, &filter)).collect();
         if rows.is_empty() {
@@ -150,7 +150,7 @@ impl<R> List<R> {
 }
 
 /// Renders a figure, or says that it is unknown.
-pub fn figure(text: Option<String>) -> Markup {
+pub fn figure(text: Option<String>) -> Html {
     html! { @match text { Some(text) => (text), None => (view::unknown()) } }
 }
 

@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use quire_client::mirror::MirroredTopic;
 use quire_command::advice;
 use quire_command::mirror::losses::list_losses;
@@ -25,7 +25,7 @@ pub async fn source_of(context: &Context, topic: &str) -> Option<String> {
     Some(mirror::find_one(&context.client.admin(), topic).await?.source)
 }
 
-pub fn read_only_notice() -> Markup {
+pub fn read_only_notice() -> Html {
     html! {
         p.notice {
             "This topic is a mirror. Producing, trimming and adding partitions are possible after " code { (advice!("mirror promote")) } "."
@@ -34,7 +34,7 @@ pub fn read_only_notice() -> Markup {
 }
 
 /// Renders a panel for each source, with the topics that need attention most.
-pub fn render_overview(topics: &[MirroredTopic]) -> Markup {
+pub fn render_overview(topics: &[MirroredTopic]) -> Html {
     html! {
         @for (source, topics) in by_source(topics) {
             (view::panel(html! { "Mirror of " (view::text(source)) }, html! {
@@ -52,7 +52,7 @@ pub fn render_overview(topics: &[MirroredTopic]) -> Markup {
     }
 }
 
-pub fn render_topic(topic: &MirroredTopic) -> Markup {
+pub fn render_topic(topic: &MirroredTopic) -> Html {
     let (summary, topics) = (CopySummary::of([topic]), std::slice::from_ref(topic));
     let problems = [list_problems(topics), list_losses(topics)].concat();
     html! {
@@ -70,7 +70,7 @@ pub fn render_topic(topic: &MirroredTopic) -> Markup {
     }
 }
 
-fn render_rows(topics: &[&MirroredTopic]) -> Markup {
+fn render_rows(topics: &[&MirroredTopic]) -> Html {
     let mut rows: Vec<_> = topics.iter().map(|topic| (&topic.name, CopySummary::of([*topic]))).collect();
     rows.sort_by_key(|(_, summary)| Reverse(summary.state));
     html! {

@@ -1,6 +1,6 @@
 //! Charts. `assets/charts.js` draws a live [`Chart`] or a [`StaticChart`] with uPlot; a sparkline is inline SVG.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use quire_client::Timestamp;
 use serde::Serialize;
 
@@ -107,7 +107,7 @@ impl StaticChart {
     }
 
     /// Renders the chart with a caption, or nothing if it has no lines.
-    pub fn figure(&self, title: &str, note: &str) -> Markup {
+    pub fn figure(&self, title: &str, note: &str) -> Html {
         let json = serde_json::to_string(self).expect("a chart has only numbers and text");
         html! {
             @if !self.lines.is_empty() {
@@ -121,7 +121,7 @@ impl StaticChart {
 }
 
 impl Chart {
-    pub fn panel(&self, title: &str) -> Markup {
+    pub fn panel(&self, title: &str) -> Html {
         super::panel(
             title,
             html! { .chart.health { .plot role="img" aria-label=(title) {} .data hidden sse-swap=(self.name) { (self.json()) } } },
@@ -142,7 +142,7 @@ fn serialize_times<S: serde::Serializer>(times: &[Timestamp], serializer: S) -> 
 }
 
 /// A line of a table cell's size, scaled from zero to its highest value.
-pub fn sparkline(values: &[f64]) -> Markup {
+pub fn sparkline(values: &[f64]) -> Html {
     let highest = values.iter().copied().fold(f64::MIN_POSITIVE, f64::max);
     let step = 80.0 / (values.len().max(2) - 1) as f64;
     let point = |(index, value): (usize, &f64)| {

@@ -1,6 +1,6 @@
 //! Small elements of pages.
 
-use maud::{Markup, Render, html};
+use maud::{Html, ToHtml, html};
 use quire_client::{ErrorCode, Timestamp};
 use quire_command::connect::format_hint;
 use quire_command::failure::Failure;
@@ -40,12 +40,12 @@ impl From<Severity> for Tone {
 }
 
 /// A page's title, with its actions on the right.
-pub fn heading(title: impl Render, actions: Markup) -> Markup {
+pub fn heading(title: impl ToHtml, actions: Html) -> Html {
     html! { .heading { h1 { (title) } .actions { (actions) } } }
 }
 
 /// Links to the views of one page: each a label and an address.
-pub fn tabs(current: &str, tabs: &[(&str, String)]) -> Markup {
+pub fn tabs(current: &str, tabs: &[(&str, String)]) -> Html {
     html! {
         nav.tabs aria-label="Views" {
             @for (label, address) in tabs { a href=(address) aria-current=[(*label == current).then_some("page")] { (label) } }
@@ -54,18 +54,18 @@ pub fn tabs(current: &str, tabs: &[(&str, String)]) -> Markup {
 }
 
 /// A titled box. Tables fill it; other content goes into `.padded`.
-pub fn panel(title: impl Render, content: Markup) -> Markup {
+pub fn panel(title: impl ToHtml, content: Html) -> Html {
     html! { section.panel { header { h2 { (title) } } (content) } }
 }
 
 /// A figure with its label. Several go into `dl.stats`.
-pub fn stat(label: &str, value: impl Render) -> Markup {
+pub fn stat(label: &str, value: impl ToHtml) -> Html {
     html! { div { dt { (label) } dd { (value) } } }
 }
 
 /// A table that scrolls sideways if it must. Each column has a title and the classes that its cells have too: `number` aligns
 /// right, `wide` takes the remaining width, and `pinned` stays in view. `optional` is hidden on phones, and `detail` on tablets too.
-pub fn table(name: &str, columns: &[(&str, &str)], rows: Markup) -> Markup {
+pub fn table(name: &str, columns: &[(&str, &str)], rows: Html) -> Html {
     html! {
         .scroll tabindex="0" role="group" aria-label=(name) {
             table {
@@ -76,37 +76,37 @@ pub fn table(name: &str, columns: &[(&str, &str)], rows: Markup) -> Markup {
     }
 }
 
-pub fn badge(tone: Tone, label: impl Render) -> Markup {
+pub fn badge(tone: Tone, label: impl ToHtml) -> Html {
     html! { span.badge.(tone.class()) { (label) } }
 }
 
 /// Words in place of a value, such as "no commit". They look different from a name with the same letters.
-pub fn absent(words: &str) -> Markup {
+pub fn absent(words: &str) -> Html {
     html! { span.absent { (words) } }
 }
 
 /// Stands for a value that the cluster did not report.
-pub fn unknown() -> Markup {
+pub fn unknown() -> Html {
     absent("unknown")
 }
 
 /// A name that a client chose, which may be empty.
-pub fn name(name: &str) -> Markup {
+pub fn name(name: &str) -> Html {
     if name.is_empty() { absent("empty name") } else { text(name) }
 }
 
 /// An input with its label.
-pub fn field(label: &str, input: Markup) -> Markup {
+pub fn field(label: &str, input: Html) -> Html {
     html! { label.field { span { (label) } (input) } }
 }
 
 /// Replaces a table without rows.
-pub fn empty_state(content: impl Render) -> Markup {
+pub fn empty_state(content: impl ToHtml) -> Html {
     html! { .empty { (content) } }
 }
 
 /// A failure with its hints.
-pub fn failure(failure: &Failure) -> Markup {
+pub fn failure(failure: &Failure) -> Html {
     let Failure::Error { what, hints, .. } = failure else { return html! {} };
     // A browser's user cannot choose a profile.
     let for_profiles = format_hint(ErrorCode::NotAuthorized.advice());
@@ -122,7 +122,7 @@ pub fn failure(failure: &Failure) -> Markup {
 }
 
 /// A time in UTC with milliseconds. All times have the same width, so they align in a column.
-pub fn timestamp(at: Timestamp) -> Markup {
+pub fn timestamp(at: Timestamp) -> Html {
     if at == Timestamp::NONE {
         return absent("no timestamp");
     }

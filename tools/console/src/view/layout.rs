@@ -1,6 +1,6 @@
 //! The document around every page: its head, the navigation and the dialog.
 
-use maud::{DOCTYPE, Markup, html};
+use maud::{DOCTYPE, Html, html};
 use quire_command::advice;
 use quire_command::failure::Failure;
 
@@ -32,7 +32,7 @@ const NAVIGATION: [(Section, &str, &str); 5] = [
     (Section::Cluster, "Cluster", "/cluster"),
 ];
 
-pub fn layout(context: &Context, page: &Page) -> Markup {
+pub fn layout(context: &Context, page: &Page) -> Html {
     let head = html! {
         meta name="htmx-config" content=(HTMX_CONFIG);
         @for address in assets::addresses(".js") { script defer src=(address) {} }
@@ -60,7 +60,7 @@ pub fn layout(context: &Context, page: &Page) -> Markup {
 }
 
 /// The page for a browser without a session. It leads to `target`, so a shared address survives the sign-in.
-pub fn sign_in_page(target: &str, has_wrong_token: bool) -> Markup {
+pub fn sign_in_page(target: &str, has_wrong_token: bool) -> Html {
     let (path, query) = target.split_once('?').unwrap_or((target, ""));
     let params: Vec<(String, String)> = serde_urlencoded::from_str(query).unwrap_or_default();
     let body = html! {
@@ -86,7 +86,7 @@ pub fn sign_in_page(target: &str, has_wrong_token: bool) -> Markup {
 }
 
 /// The form of a shared console. It leads to `target`.
-pub fn password_page(target: &str, user: &str, notice: Markup) -> Markup {
+pub fn password_page(target: &str, user: &str, notice: Html) -> Html {
     let body = html! {
         body { main.narrow.sign-in {
             h1 { "Sign in to the Quire console" }
@@ -109,7 +109,7 @@ pub fn password_page(target: &str, user: &str, notice: Markup) -> Markup {
 }
 
 /// The page in place of the form, if the password would not be encrypted.
-pub fn refusal_page(failure: &Failure) -> Markup {
+pub fn refusal_page(failure: &Failure) -> Html {
     let title = "You cannot sign in at this address";
     render_document(
         title,
@@ -119,16 +119,16 @@ pub fn refusal_page(failure: &Failure) -> Markup {
 }
 
 /// A page that replaces itself with `target`, which removes the token from the address bar.
-pub fn forward_page(target: &str) -> Markup {
+pub fn forward_page(target: &str) -> Html {
     let head = html! { meta http-equiv="refresh" content={ "0; url=" (target) }; };
     render_document("Signed in", head, html! { body { main.narrow { a href=(target) { "Continue" } } } })
 }
 
-fn session_script() -> Markup {
+fn session_script() -> Html {
     html! { @for address in assets::addresses("session.js") { script defer src=(address) {} } }
 }
 
-fn render_document(title: &str, head: Markup, body: Markup) -> Markup {
+fn render_document(title: &str, head: Html, body: Html) -> Html {
     html! {
         (DOCTYPE)
         html lang="en" data-root="/" {
@@ -145,7 +145,7 @@ fn render_document(title: &str, head: Markup, body: Markup) -> Markup {
     }
 }
 
-fn render_header(context: &Context, current: Option<Section>) -> Markup {
+fn render_header(context: &Context, current: Option<Section>) -> Html {
     html! {
         header.top {
             a.brand href="/" {

@@ -1,6 +1,6 @@
 //! Splits a long table into pages.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use quire_command::output::thousands;
 
 const ROWS_PER_PAGE: usize = 100;
@@ -25,7 +25,7 @@ impl Paging {
     }
 
     /// Renders the links to the neighbouring pages, unless all rows fit on one.
-    pub fn links(self, address_of_page: impl Fn(usize) -> String) -> Markup {
+    pub fn links(self, address_of_page: impl Fn(usize) -> String) -> Html {
         let (range, number) = (self.range(), |it: usize| thousands(it as u64));
         html! {
             @if self.rows > ROWS_PER_PAGE {

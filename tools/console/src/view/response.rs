@@ -2,8 +2,8 @@
 
 use axum::Extension;
 use axum::http::StatusCode;
-use axum::response::{Html, IntoResponse, Response};
-use maud::{Markup, html};
+use axum::response::{IntoResponse, Response};
+use maud::{Html, html};
 use quire_client::ErrorCode;
 use quire_command::failure::{Exit, Failure};
 
@@ -15,13 +15,13 @@ use crate::live;
 pub struct Page {
     pub(super) section: Option<Section>,
     pub(super) title: String,
-    pub(super) body: Markup,
+    pub(super) body: Html,
     pub(super) stream: String,
     pub(super) is_paused: bool,
 }
 
 impl Page {
-    pub fn new(section: impl Into<Option<Section>>, title: &str, body: Markup) -> Page {
+    pub fn new(section: impl Into<Option<Section>>, title: &str, body: Html) -> Page {
         let stream = live::CONNECTION_ONLY.to_owned();
         Page { section: section.into(), title: title.to_owned(), body, stream, is_paused: false }
     }
@@ -44,11 +44,11 @@ impl IntoResponse for Page {
 }
 
 /// A part of a page, which htmx requested.
-pub struct Fragment(pub Markup);
+pub struct Fragment(pub Html);
 
 impl IntoResponse for Fragment {
     fn into_response(self) -> Response {
-        Html(self.0.into_string()).into_response()
+        axum::response::Html(self.0.into_string()).into_response()
     }
 }
 

@@ -3,45 +3,62 @@
 //! maud escapes markup. This module also makes control characters, direction overrides and invalid UTF-8 visible, and keeps
 //! right-to-left text from reordering its surroundings.
 
-use maud::{Markup, PreEscaped, Render, html};
+use maud::{Html, Output, ToHtml, html};
 pub use quire_command::printable::is_invisible;
 
 /// Renders a name or a sentence that may contain users' text.
-pub fn text(text: &str) -> Markup {
+pub fn text(text: &str) -> Html {
     line(text.as_bytes(), usize::MAX)
 }
 
 /// Renders at most `chars_max` characters on one line, followed by an ellipsis if there are more.
-pub fn line(bytes: &[u8], chars_max: usize) -> Markup {
+pub fn line(bytes: &[u8], chars_max: usize) -> Html {
     html! { bdi { (escape(bytes, chars_max, is_invisible)) } }
 }
 
 /// Like [`line`], but keeps line feeds and tabs. The caller puts the result into `pre`.
-pub fn lines(bytes: &[u8], chars_max: usize) -> Markup {
+pub fn lines(bytes: &[u8], chars_max: usize) -> Html {
     escape(bytes, chars_max, |c| is_invisible(c) && c != '\n' && c != '\t')
 }
 
-fn escape(bytes: &[u8], chars_max: usize, needs_escape: fn(char) -> bool) -> Markup {
-    // A character has at most four bytes, so the cost does not grow with the value.
-    let bytes = &bytes[..bytes.len().min(chars_max.saturating_add(1).saturating_mul(4))];
-    let mut items = bytes
-        .utf8_chunks()
-        .flat_map(|chunk| chunk.valid().chars().map(Ok).chain(chunk.invalid().iter().map(|byte| Err(*byte))));
-    let (mut html, mut is_in_escape) = (String::new(), false);
-    for item in items.by_ref().take(chars_max) {
-        let is_escape = item.map_or(true, needs_escape);
-        if is_escape != std::mem::replace(&mut is_in_escape, is_escape) {
-            html.push_str(if is_escape { "<span class=\"escape\">" } else { "</span>" });
+fn escape(bytes: &[u8], chars_max: usize, needs_escape: fn(char) -> bool) -> Html {
+    Escaped { bytes, chars_max, needs_escape }.to_html()
+}
+
+struct Escaped<'a> {
+    bytes: &'a [u8],
+    chars_max: usize,
+    needs_escape: fn(char) -> bool,
+}
+
+impl ToHtml for Escaped<'_> {
+    fn append_html_to(&self, output: &mut Output) {
+        // A character has at most four bytes, so the cost does not grow with the value.
+        let bytes = &self.bytes[..self.bytes.len().min(self.chars_max.saturating_add(1).saturating_mul(4))];
+        let mut items = bytes.utf8_chunks().flat_map(|chunk| {
+            chunk.valid().chars().map(Ok).chain(chunk.invalid().iter().map(|byte| Err(*byte)))
+        });
+
+        let mut is_in_escape = false;
+        for item in items.by_ref().take(self.chars_max) {
+            let is_escape = item.map_or(true, self.needs_escape);
+            if is_escape != std::mem::replace(&mut is_in_escape, is_escape) {
+                output.push_already_escaped(if is_escape { "<span class=\"escape\">" } else { "</span>" });
+            }
+            match item {
+                Ok(c) if is_escape => output.push(maud::display(c.escape_default())),
+                Ok(c) => output.push(&*c.encode_utf8(&mut [0; 4])),
+                Err(byte) => output.push(format_args!("\\x{byte:02x}")),
+            }
         }
-        match item {
-            Ok(c) if is_escape => html.extend(c.escape_default()),
-            Ok(c) => c.encode_utf8(&mut [0; 4]).render_to(&mut html),
-            Err(byte) => html.push_str(&format!("\\x{byte:02x}")),
+
+        if is_in_escape {
+            output.push_already_escaped("</span>");
+        }
+        if items.next().is_some() {
+            output.push("…");
         }
     }
-    html.extend(is_in_escape.then_some("</span>"));
-    html.extend(items.next().map(|_| '…'));
-    PreEscaped(html)
 }
 
 #[cfg(test)]

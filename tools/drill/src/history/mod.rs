@@ -380,7 +380,7 @@ fn parse_epoch(word: &str) -> Option<LeaderEpoch> {
 
 fn parse_chain(word: &str) -> Option<Chain> {
     let mut chain = Chain::START;
-    let digits = word.as_bytes().chunks_exact(2).map(|pair| std::str::from_utf8(pair).ok());
+    let digits = word.as_bytes().as_chunks::<2>().0.iter().map(|pair| std::str::from_utf8(pair).ok());
     for (byte, digits) in chain.0.iter_mut().zip(digits) {
         *byte = u8::from_str_radix(digits?, 16).ok()?;
     }

@@ -690,7 +690,7 @@ impl Partition {
         Partition {
             index: PartitionIndex(stored.partition),
             replicas: ids(stored.replicas),
-            leader: Some(BrokerId(stored.leader)).filter(|_| !stored.has_no_leader),
+            leader: (!stored.has_no_leader).then_some(BrokerId(stored.leader)),
             leader_epoch: LeaderEpoch(stored.leader_epoch),
             partition_epoch: stored.partition_epoch,
             in_sync: ids(stored.in_sync_replicas),

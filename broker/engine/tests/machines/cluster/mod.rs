@@ -328,7 +328,7 @@ fn stale_or_invalid_isr_change_is_rejected() {
         (ErrorCode::PartitionChanged, with(&|p| p.partition_epoch -= 1)),
         (ErrorCode::PartitionChanged, with(&|p| p.partition_epoch += 1)),
         (ErrorCode::FencedBrokerEpoch, with(&|p| p.in_sync[1].1 += 1)),
-        (ErrorCode::IneligibleReplica, with(&|p| p.in_sync.truncate(0))),
+        (ErrorCode::IneligibleReplica, with(&|p| p.in_sync.clear())),
         (ErrorCode::IneligibleReplica, with(&|p| p.in_sync[1] = p.in_sync[0])),
         (ErrorCode::IneligibleReplica, with(&|p| p.in_sync[1].0 = BrokerId(7))),
     ];

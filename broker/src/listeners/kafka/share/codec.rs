@@ -1,15 +1,12 @@
-//! Decodes and encodes the messages of share groups whose newest versions `kafka-protocol` lacks.
-//!
-//! Each request has passed its schema check.
+//! The common form of ShareFetch and ShareAcknowledge. Their responses are encoded here, so that the batches are not copied.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes};
-use kafka_protocol::messages::share_acknowledge_request::{AcknowledgeTopic, AcknowledgementBatch};
-use kafka_protocol::messages::share_fetch_request::ForgottenTopic;
-use kafka_protocol::messages::{DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsResponse};
-use kafka_protocol::protocol::{Decodable, StrBytes};
+use kafka_protocol::messages::share_acknowledge_request::AcknowledgementBatch;
+use kafka_protocol::messages::{ShareAcknowledgeRequest, ShareFetchRequest};
+use kafka_protocol::protocol::StrBytes;
 use quire_engine::controller::Image;
 use quire_engine::share::Acquired;
 use quire_protocol::TopicPartition;
@@ -20,12 +17,9 @@ use crate::listeners::kafka::api::{EncodedResponse, RequestHeader, SHARE_FETCH};
 use crate::listeners::kafka::client::Client;
 use crate::listeners::kafka::errors::{self, Failure};
 use crate::listeners::kafka::metadata::{topic_id, topic_uuid};
-use crate::listeners::kafka::offset_codec::FlexibleFields;
 use crate::listeners::kafka::partitions::topic_partition;
 use crate::listeners::kafka::writer::{ResponseWriter, put_endpoints, put_text};
 
-/// The first version of DescribeShareGroupOffsets that reports lag.
-const LAG_VERSION: i16 = 1;
 /// The first version of ShareFetch and ShareAcknowledge with lock renewal and exact record limits.
 const RENEWAL_VERSION: i16 = 2;
 const ACQUIRE_MODE_RECORD_LIMIT: i8 = 1;
@@ -88,43 +82,63 @@ impl PartitionResult {
     }
 }
 
-pub(in crate::listeners::kafka) fn decode_fetch(
+pub(in crate::listeners::kafka) fn parse_fetch(
     image: &Image,
-    body: Bytes,
-    version: i16,
-) -> Option<(SessionRequest, FetchOptions)> {
-    let mut fields = FlexibleFields(body);
-    let (group, member, epoch) = (fields.read_text()?, fields.read_text()?, fields.read_int32()?);
-    let (max_wait_ms, min_bytes, max_bytes) =
-        (fields.read_int32()?, fields.read_int32()?, fields.read_int32()?);
-    // The batch size only tunes how Kafka stores its locks.
-    let (max_records, _batch_size) = (fields.read_int32()?, fields.read_int32()?);
-    let is_exact = version >= RENEWAL_VERSION && fields.read_int8()? == ACQUIRE_MODE_RECORD_LIMIT;
-    let is_renewal = version >= RENEWAL_VERSION && fields.read_int8()? != 0;
-    let request =
-        SessionRequest { group, member, epoch, is_renewal, partitions: read_partitions(image, &mut fields)? };
+    request: ShareFetchRequest,
+) -> (SessionRequest, FetchOptions) {
+    let mut partitions = BTreeMap::<_, Vec<_>>::new();
+    for topic in request.topics {
+        for partition in topic.partitions {
+            let id = topic_partition(topic_id(image, topic.topic_id), partition.partition_index);
+            let batches = partition.acknowledgement_batches.into_iter().map(|batch| {
+                AcknowledgementBatch::default()
+                    .with_first_offset(batch.first_offset)
+                    .with_last_offset(batch.last_offset)
+                    .with_acknowledge_types(batch.acknowledge_types)
+            });
+            partitions.entry(id).or_default().extend(batches);
+        }
+    }
+
     let mut forgotten = BTreeSet::new();
-    for topic in fields.read_structures::<ForgottenTopic>(1)? {
+    for topic in request.forgotten_topics_data {
         // The session may have got the topic under its id from before a renaming.
         let stored = image.stored_id(topic_id(image, topic.topic_id));
         forgotten.extend(topic.partitions.iter().map(|index| topic_partition(stored, *index)));
     }
-    fields.end_request((
-        request,
-        FetchOptions { max_wait_ms, min_bytes, max_bytes, max_records, is_exact, forgotten },
-    ))
+
+    let session = SessionRequest {
+        group: request.group_id.map(|group| group.0),
+        member: request.member_id,
+        epoch: request.share_session_epoch,
+        is_renewal: request.is_renew_ack,
+        partitions,
+    };
+    // The batch size only tunes how Kafka stores its locks.
+    let ShareFetchRequest { max_wait_ms, min_bytes, max_bytes, max_records, .. } = request;
+    let is_exact = request.share_acquire_mode == ACQUIRE_MODE_RECORD_LIMIT;
+    (session, FetchOptions { max_wait_ms, min_bytes, max_bytes, max_records, is_exact, forgotten })
 }
 
-pub(in crate::listeners::kafka) fn decode_acknowledge(
+pub(in crate::listeners::kafka) fn parse_acknowledge(
     image: &Image,
-    body: Bytes,
-    version: i16,
-) -> Option<SessionRequest> {
-    let mut fields = FlexibleFields(body);
-    let (group, member, epoch) = (fields.read_text()?, fields.read_text()?, fields.read_int32()?);
-    let is_renewal = version >= RENEWAL_VERSION && fields.read_int8()? != 0;
-    let partitions = read_partitions(image, &mut fields)?;
-    fields.end_request(SessionRequest { group, member, epoch, is_renewal, partitions })
+    request: ShareAcknowledgeRequest,
+) -> SessionRequest {
+    let mut partitions = BTreeMap::<_, Vec<_>>::new();
+    for topic in request.topics {
+        for partition in topic.partitions {
+            let id = topic_partition(topic_id(image, topic.topic_id), partition.partition_index);
+            partitions.entry(id).or_default().extend(partition.acknowledgement_batches);
+        }
+    }
+
+    SessionRequest {
+        group: request.group_id.map(|group| group.0),
+        member: request.member_id,
+        epoch: request.share_session_epoch,
+        is_renewal: request.is_renew_ack,
+        partitions,
+    }
 }
 
 pub(in crate::listeners::kafka) fn encode_session_response<'a>(
@@ -156,65 +170,6 @@ pub(in crate::listeners::kafka) fn encode_session_response<'a>(
     put_endpoints(&mut out.bytes, &endpoints);
     out.put_empty_tags();
     out.finish(response.memory)
-}
-
-/// Both versions have the same fields.
-pub(in crate::listeners::kafka) fn decode_describe_offsets(
-    mut body: Bytes,
-) -> Option<DescribeShareGroupOffsetsRequest> {
-    DescribeShareGroupOffsetsRequest::decode(&mut body, 0).ok()
-}
-
-/// `lags` has one element for each partition, in the response's order.
-pub(in crate::listeners::kafka) fn encode_describe_offsets(
-    head: RequestHeader,
-    response: &DescribeShareGroupOffsetsResponse,
-    lags: &[i64],
-) -> EncodedResponse<'static> {
-    let (mut out, mut lags) = (ResponseWriter::new(head), lags.iter().copied());
-    out.bytes.put_i32(response.throttle_time_ms);
-    out.put_length(response.groups.len());
-    for group in &response.groups {
-        put_text(&mut out.bytes, Some(&group.group_id));
-        out.put_length(group.topics.len());
-        for topic in &group.topics {
-            put_text(&mut out.bytes, Some(&topic.topic_name));
-            out.bytes.put_slice(topic.topic_id.as_bytes());
-            out.put_length(topic.partitions.len());
-            for partition in &topic.partitions {
-                out.bytes.put_i32(partition.partition_index);
-                out.bytes.put_i64(partition.start_offset);
-                out.bytes.put_i32(partition.leader_epoch);
-                if head.version >= LAG_VERSION {
-                    out.bytes.put_i64(lags.next().unwrap_or(-1));
-                }
-                out.put_error(partition.error_code);
-                put_text(&mut out.bytes, partition.error_message.as_deref());
-                out.put_empty_tags();
-            }
-            out.put_empty_tags();
-        }
-        out.put_error(group.error_code);
-        put_text(&mut out.bytes, group.error_message.as_deref());
-        out.put_empty_tags();
-    }
-    out.put_empty_tags();
-    out.finish(None)
-}
-
-/// Reads the topics, which have the same fields in both requests and both versions.
-fn read_partitions(
-    image: &Image,
-    fields: &mut FlexibleFields,
-) -> Option<BTreeMap<TopicPartition, Vec<AcknowledgementBatch>>> {
-    let mut partitions = BTreeMap::<_, Vec<_>>::new();
-    for topic in fields.read_structures::<AcknowledgeTopic>(1)? {
-        for partition in topic.partitions {
-            let id = topic_partition(topic_id(image, topic.topic_id), partition.partition_index);
-            partitions.entry(id).or_default().extend(partition.acknowledgement_batches);
-        }
-    }
-    Some(partitions)
 }
 
 fn put_partition(

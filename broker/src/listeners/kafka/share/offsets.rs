@@ -33,34 +33,32 @@ use crate::listeners::kafka::partitions::{authorize_consume, authorize_describe,
 /// The start offset and lag of a partition without state. A reset to it removes the state.
 const NO_OFFSET: i64 = -1;
 
-/// Returns one result for each distinct group, and the lag of each partition in the order of the response.
+/// Returns one result for each distinct group.
 pub(in crate::listeners::kafka) async fn describe(
     client: &Client,
     mut request: DescribeShareGroupOffsetsRequest,
-) -> (DescribeShareGroupOffsetsResponse, Vec<i64>) {
+) -> DescribeShareGroupOffsetsResponse {
     let mut seen = BTreeSet::new();
     request.groups.retain(|group| seen.insert(group.group_id.clone()));
     let results = concurrently(request.groups, |request| async move {
         let mut group =
             DescribeShareGroupOffsetsResponseGroup::default().with_group_id(request.group_id.clone());
-        let mut lags = Vec::new();
         match describe_group(client, request).await {
-            Ok(described) => (group.topics, lags) = described,
+            Ok(topics) => group.topics = topics,
             Err(failure) => {
                 (group.error_code, group.error_message) = Failure::code_and_message(Some(failure))
             }
         }
-        (group, lags)
+        group
     });
-    let (groups, lags): (_, Vec<_>) = results.await.into_iter().unzip();
-    (DescribeShareGroupOffsetsResponse::default().with_groups(groups), lags.concat())
+    DescribeShareGroupOffsetsResponse::default().with_groups(results.await)
 }
 
 /// As in Kafka, an unknown group, topic or partition has no offset, which is not an error.
 async fn describe_group(
     client: &Client,
     request: DescribeShareGroupOffsetsRequestGroup,
-) -> Result<(Vec<DescribeShareGroupOffsetsResponseTopic>, Vec<i64>), Failure> {
+) -> Result<Vec<DescribeShareGroupOffsetsResponseTopic>, Failure> {
     let group = request.group_id.as_str().into();
     let ShareResponse::Offsets(states) = send_share_request(client, ShareRequest::Offsets { group }).await?
     else {
@@ -79,24 +77,24 @@ async fn describe_group(
     };
     let states = states.collect_map();
     let measured = offsets::measure_lags(&client.caller, &states).await;
-    let (mut topics, mut lags) = (Vec::new(), Vec::new());
+    let mut topics = Vec::new();
     for (name, indexes) in wanted {
         let found = authorize_describe(client, &name).map(|topic| topic.id());
         let refusal = found.err().filter(|code| *code != errors::UNKNOWN_TOPIC_OR_PARTITION);
         let partitions = indexes.into_iter().map(|index| {
             let id = found.ok().map(|topic| topic_partition(topic, index));
             let stored = id.and_then(|id| states.get(&id));
-            lags.push(id.and_then(|id| measured.get(&id)).map_or(NO_OFFSET, |lag| *lag as i64));
             DescribeShareGroupOffsetsResponsePartition::default()
                 .with_partition_index(index)
                 .with_start_offset(stored.map_or(NO_OFFSET, |it| it.state.start.0 as i64))
                 .with_leader_epoch(stored.map_or(0, |it| it.leader_epoch.0 as i32))
+                .with_lag(id.and_then(|id| measured.get(&id)).map_or(NO_OFFSET, |lag| *lag as i64))
                 .with_error_code(refusal.unwrap_or(errors::NONE))
         });
         let topic = DescribeShareGroupOffsetsResponseTopic::default().with_partitions(partitions.collect());
         topics.push(topic.with_topic_name(name).with_topic_id(uuid_or_nil(client, found)));
     }
-    Ok((topics, lags))
+    Ok(topics)
 }
 
 /// Sets the start offsets of a group without members, and creates the group if it does not exist.

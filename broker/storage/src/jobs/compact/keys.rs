@@ -76,8 +76,8 @@ impl OffsetMap {
 /// Returns a random seed from the standard library's hash map keys.
 fn random_seed() -> [u8; 32] {
     let mut seed = [0; 32];
-    for (number, word) in seed.chunks_exact_mut(8).enumerate() {
-        word.copy_from_slice(&RandomState::new().hash_one(number).to_le_bytes());
+    for (number, word) in seed.as_chunks_mut().0.iter_mut().enumerate() {
+        *word = RandomState::new().hash_one(number).to_le_bytes();
     }
     seed
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::routing::get;
-use maud::{Markup, html};
+use maud::{Html, html};
 use quire_client::Position;
 use quire_client::acl::{Operation, ResourceType};
 use quire_command::advice;
@@ -75,7 +75,7 @@ async fn page(State(context): State<Arc<Context>>, Params(mut query): Params<Que
     (status, Page::new(Section::Cluster, TITLE, html! { (cluster::header(TITLE)) (content) }))
 }
 
-async fn render(context: &Context, query: &Query) -> Result<Markup, Failure> {
+async fn render(context: &Context, query: &Query) -> Result<Html, Failure> {
     if !may(context, Operation::Read, ResourceType::Topic, AUDIT_TOPIC).await {
         let grant = advice!("acl add {} consume --topic {}", context.client.principal(), AUDIT_TOPIC);
         return Ok(
@@ -122,7 +122,7 @@ impl Query {
     }
 }
 
-fn render_disabled() -> Markup {
+fn render_disabled() -> Html {
     html! {
         p.notice {
             "The cluster has no audit log. To record changes, logins and refusals, restart every broker with "
@@ -131,7 +131,7 @@ fn render_disabled() -> Markup {
     }
 }
 
-fn render_form(query: &Query) -> Markup {
+fn render_form(query: &Query) -> Html {
     let input = |label, name, value: &Option<String>, placeholder| {
         let key = (name == "user").then_some("/");
         let input = html! { input name=(name) value=[value] placeholder=(placeholder) data-key=[key] autocapitalize="off"; };
@@ -159,7 +159,7 @@ fn render_form(query: &Query) -> Markup {
     }
 }
 
-fn render_results(found: &Found, query: &Query) -> Markup {
+fn render_results(found: &Found, query: &Query) -> Html {
     let address = |before| address::with_query(PATH, &Query { before, ..query.clone() });
     let unread = found.unread.end.saturating_sub(found.unread.start);
     html! {
@@ -184,7 +184,7 @@ fn render_results(found: &Found, query: &Query) -> Markup {
     }
 }
 
-fn render_row(record: &AuditRecord) -> Markup {
+fn render_row(record: &AuditRecord) -> Html {
     let [action, result] = ["action", "result"].map(|field| record.text(field).unwrap_or_default());
     let tone = match result {
         "ok" => Tone::Neutral,
@@ -217,7 +217,8 @@ mod tests {
 
     #[test]
     fn a_search_that_ran_out_of_time_does_not_claim_that_nothing_matches() {
-        let page = render_results(&Found { unread: 5..905, ..Found::default() }, &Query::default()).0;
+        let page =
+            render_results(&Found { unread: 5..905, ..Found::default() }, &Query::default()).into_string();
         let claims = ["900 records left", "/audit?before=905", "complete", "No record matches"];
         assert_eq!(claims.map(|claim| page.contains(claim)), [true, true, false, false]);
     }

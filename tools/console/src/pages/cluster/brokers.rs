@@ -1,6 +1,6 @@
 //! Renders a cluster's report: the verdict, the figures, the brokers and the findings.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use quire_client::Severity;
 use quire_client::{BrokerDetails, BrokerState, BrokerStatus, ClusterDescription, ClusterReport};
 use quire_command::cluster::brokers::{self, StatusLine};
@@ -28,7 +28,7 @@ const COLUMNS: [(&str, &str); 10] = [
     ("Actions", "number pinned"),
 ];
 
-pub fn report(context: &Context, Health { report, imbalance, .. }: &Health, may_change: bool) -> Markup {
+pub fn report(context: &Context, Health { report, imbalance, .. }: &Health, may_change: bool) -> Html {
     let verdict = summarize_with_imbalance(report, imbalance.as_deref());
     let status = &report.status;
     let has_warnings =
@@ -64,7 +64,7 @@ pub fn report(context: &Context, Health { report, imbalance, .. }: &Health, may_
 }
 
 /// Renders the brokers as every user may see them.
-pub fn render_addresses(cluster: &ClusterDescription) -> Markup {
+pub fn render_addresses(cluster: &ClusterDescription) -> Html {
     let rows = html! {
         @for broker in &cluster.brokers {
             tr {
@@ -82,7 +82,7 @@ pub fn render_addresses(cluster: &ClusterDescription) -> Markup {
     }
 }
 
-fn render_row(context: &Context, report: &ClusterReport, status: &BrokerStatus, may_change: bool) -> Markup {
+fn render_row(context: &Context, report: &ClusterReport, status: &BrokerStatus, may_change: bool) -> Html {
     let (broker, id) = (&status.broker, status.broker.id);
     let (details, is_silent) = (brokers::broker_details(report, id), report.status.unasked.contains(&id));
     let is_running = local::is_running(context, id);
@@ -114,7 +114,7 @@ fn render_row(context: &Context, report: &ClusterReport, status: &BrokerStatus, 
 }
 
 /// A broker that does not respond is not shown as serving, although the metadata may still say so.
-fn render_state(status: &BrokerStatus, is_silent: bool, is_stopped: bool) -> Markup {
+fn render_state(status: &BrokerStatus, is_silent: bool, is_stopped: bool) -> Html {
     let remark = brokers::remark(status, is_silent);
     let tone = match status.state {
         BrokerState::Unfenced => Tone::Good,
@@ -131,7 +131,7 @@ fn render_state(status: &BrokerStatus, is_silent: bool, is_stopped: bool) -> Mar
     }
 }
 
-fn render_disk(details: &BrokerDetails) -> Markup {
+fn render_disk(details: &BrokerDetails) -> Html {
     let (size, free) = (details.disk_size_bytes, details.disk_free_bytes);
     html! {
         progress.neutral max="100" value=(used_percent(size, free)) aria-label="Used disk space" {}
@@ -139,7 +139,7 @@ fn render_disk(details: &BrokerDetails) -> Markup {
     }
 }
 
-fn render_findings(context: &Context, report: &ClusterReport, may_change: bool) -> Markup {
+fn render_findings(context: &Context, report: &ClusterReport, may_change: bool) -> Html {
     let lines = brokers::status_lines(report);
     if lines.is_empty() && report.findings.is_empty() {
         return html! {};

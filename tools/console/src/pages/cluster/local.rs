@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use quire_client::{BrokerId, ClusterStatus};
 use quire_command::failure::Failure;
 use quire_command::output::counted;
@@ -32,7 +32,7 @@ pub fn is_running(context: &Context, broker: BrokerId) -> Option<bool> {
     states.into_iter().find_map(|(id, is_running)| (id == broker).then_some(is_running))
 }
 
-pub fn render_buttons(context: &Context, BrokerId(broker): BrokerId, is_running: bool) -> Markup {
+pub fn render_buttons(context: &Context, BrokerId(broker): BrokerId, is_running: bool) -> Html {
     html! {
         @if is_running {
             (change::button(context, &Stop { broker }, "Stop"))
@@ -57,7 +57,7 @@ pub async fn stop(context: &Context, broker: BrokerId) -> Result<(), Failure> {
 }
 
 /// Renders the warnings of `quire cluster ready`, such as topics with one replica.
-pub async fn stop_warnings(context: &Context) -> Result<Markup, Failure> {
+pub async fn stop_warnings(context: &Context) -> Result<Html, Failure> {
     let check = super::in_time(context.client.admin().check_in_sync()).await?;
     Ok(html! {
         @if let Some(why) = &check.waiting_for { p.notice.warning { "A stop now may take partitions offline: " (view::text(why)) } }

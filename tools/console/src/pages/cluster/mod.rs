@@ -18,7 +18,7 @@ use axum::extract::State;
 use axum::response::Response;
 use axum::routing::get;
 use futures_util::{StreamExt, stream};
-use maud::{Markup, html};
+use maud::{Html, html};
 use quire_client::{Client, ClusterReport};
 use quire_command::failure::{Exit, Failure};
 use tokio::time::{Instant, sleep, timeout};
@@ -87,7 +87,7 @@ async fn events(State(context): State<Arc<Context>>) -> Response {
 }
 
 /// Renders the title and the tabs of all pages about the cluster.
-pub fn header(current_tab: &str) -> Markup {
+pub fn header(current_tab: &str) -> Html {
     let tabs = [
         ("Brokers", "/cluster"),
         ("Transactions", "/transactions"),
@@ -101,7 +101,7 @@ pub fn header(current_tab: &str) -> Markup {
     }
 }
 
-async fn render(context: &Context, reading: Reading<Health>) -> Markup {
+async fn render(context: &Context, reading: Reading<Health>) -> Html {
     match reading {
         Reading::Pending => waiting(),
         Reading::Current(health) => {
@@ -117,7 +117,7 @@ async fn render(context: &Context, reading: Reading<Health>) -> Markup {
     }
 }
 
-fn waiting() -> Markup {
+fn waiting() -> Html {
     html! { p.muted { "Waiting for the brokers…" } }
 }
 

@@ -1,7 +1,7 @@
 //! The partitions that are moving to other brokers, with the bytes copied so far.
 
 use futures_util::stream::{self, StreamExt};
-use maud::{Markup, html};
+use maud::{Html, html};
 use quire_client::{BrokerId, Client, Error, ErrorCode, PartitionDescription};
 use quire_command::cluster::rebalance::copy_progress;
 use quire_command::output::{bytes, list, thousands};
@@ -23,7 +23,7 @@ const COLUMNS: [(&str, &str); 6] = [
 ];
 
 /// Renders the moves, of which the cluster's status has counted `count`. Requests nothing if there are none.
-pub async fn render(client: &Client, count: u32) -> Markup {
+pub async fn render(client: &Client, count: u32) -> Html {
     if count == 0 {
         return html! {};
     }
@@ -63,7 +63,7 @@ async fn moves_of(client: &Client, topic: String) -> Result<Vec<(String, Partiti
     Ok(partitions.into_iter().filter(is_moving).map(|partition| (topic.clone(), partition)).collect())
 }
 
-fn render_row(topic: &str, partition: &PartitionDescription) -> Markup {
+fn render_row(topic: &str, partition: &PartitionDescription) -> Html {
     let (copied, total) = copy_progress(partition, &partition.adding_replicas);
     let brokers =
         |ids: &[BrokerId]| if ids.is_empty() { "–".to_owned() } else { format!("broker {}", list(ids)) };

@@ -1,6 +1,6 @@
 //! The table of all quotas that are set, whether clients use them or not.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use quire_client::quota::{QuotaEntity, QuotaEntry, QuotaKind, QuotaUsage};
 use quire_command::advice;
 use quire_command::cluster::quotas;
@@ -18,7 +18,7 @@ pub struct Query {
     page: Option<usize>,
 }
 
-pub fn render(entries: &[QuotaEntry], usage: &QuotaUsage, query: &Query) -> Markup {
+pub fn render(entries: &[QuotaEntry], usage: &QuotaUsage, query: &Query) -> Html {
     if entries.is_empty() {
         return view::panel(TITLE, view::empty_state("No quotas are set."));
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use axum::extract::State;
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 use quire_client::ErrorCode;
 use quire_client::quota::{QuotaEntity, QuotaKind, QuotaUsage};
 use quire_command::cluster::quotas;
@@ -69,7 +69,7 @@ pub async fn events(State(context): State<Arc<Context>>, Params(query): Params<Q
 }
 
 /// Every user may see their own quotas.
-async fn render_own(context: &Context) -> Result<Markup, Failure> {
+async fn render_own(context: &Context) -> Result<Html, Failure> {
     let applied = context.client.admin().applied_quotas(None, "").await?;
     let limit = |kind: QuotaKind| match applied.quotas.get(&kind) {
         Some(quota) => {
@@ -88,7 +88,7 @@ async fn render_own(context: &Context) -> Result<Markup, Failure> {
     )
 }
 
-fn render(usage: &QuotaUsage) -> Markup {
+fn render(usage: &QuotaUsage) -> Html {
     let name = |name: &Option<String>| match name {
         Some(name) => view::name(name),
         None => view::absent("all together"),

@@ -3,7 +3,7 @@
 use std::num::NonZero;
 use std::sync::Arc;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use quire_client::{BrokerId, Client, PartitionMove, RebalancePlan};
 use quire_command::cluster::rebalance::{AT_ONCE_DEFAULT, Execution, describe_target, summarize_plan};
 use quire_command::failure::Failure;
@@ -26,7 +26,7 @@ pub struct Rebalance {
     at_once: Option<NonZero<u32>>,
 }
 
-pub fn render_form(context: &Context) -> Markup {
+pub fn render_form(context: &Context) -> Html {
     let fields = html! {
         p.muted { "Evens out replicas and leaderships among the brokers. Nothing moves until you confirm the plan." }
         .toolbar.rebalance {
@@ -108,7 +108,7 @@ async fn execute(
     Ok(if lines.is_empty() { "Nothing had to move.".to_owned() } else { format!("{}.", lines.join("; ")) })
 }
 
-fn render_plan(plan: &RebalancePlan) -> Markup {
+fn render_plan(plan: &RebalancePlan) -> Html {
     let moves = html! {
         @for planned in plan.moves.iter().take(MOVES_SHOWN_MAX) {
             tr {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use axum::extract::State;
-use maud::{Markup, html};
+use maud::{Html, html};
 use quire_client::acl::{Operation, ResourceType};
 use quire_client::{Permissions, Timestamp, User};
 use quire_command::cluster::users;
@@ -82,7 +82,7 @@ pub async fn page(
     Ok(Page::new(Section::Cluster, "Users", html! { (super::header("Users")) (content) }))
 }
 
-fn user_table(all: &[User], permissions: &Permissions, query: &Query) -> Markup {
+fn user_table(all: &[User], permissions: &Permissions, query: &Query) -> Html {
     if all.is_empty() {
         return view::empty_state(match query.principal() {
             Some(_) => "No user has this name.",
@@ -106,7 +106,7 @@ fn user_table(all: &[User], permissions: &Permissions, query: &Query) -> Markup 
     }
 }
 
-fn user_row(user: &User, granted: &str, now: Timestamp) -> Markup {
+fn user_row(user: &User, granted: &str, now: Timestamp) -> Html {
     html! {
         tr {
             td.clip { (view::text(&user.name)) }
@@ -120,7 +120,7 @@ fn user_row(user: &User, granted: &str, now: Timestamp) -> Markup {
     }
 }
 
-fn permission_table(permissions: &Permissions, query: &Query) -> Markup {
+fn permission_table(permissions: &Permissions, query: &Query) -> Html {
     let all = users::permission_rows(permissions);
     if all.is_empty() {
         return view::empty_state(match query.principal() {
@@ -144,7 +144,7 @@ fn permission_table(permissions: &Permissions, query: &Query) -> Markup {
     }
 }
 
-fn render_commands(context: &Context, title: &str, commands: &[(&str, &str)]) -> Markup {
+fn render_commands(context: &Context, title: &str, commands: &[(&str, &str)]) -> Html {
     let list = html! {
         .padded {
             @for (purpose, command) in commands {

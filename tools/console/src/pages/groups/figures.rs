@@ -1,6 +1,6 @@
 //! A group's state, and the figures of its lag.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use quire_client::GroupState;
 use quire_command::group::explain::{Snapshot, share_settings};
 use quire_command::group::running::describe_pause;
@@ -15,7 +15,7 @@ use crate::view::{self, Tone};
 
 const NO_VALUE: &str = "–";
 
-pub fn render_facts(snapshot: &Snapshot) -> Markup {
+pub fn render_facts(snapshot: &Snapshot) -> Html {
     let group = &snapshot.group;
     let tone = match group.summary.state {
         GroupState::Stable => Tone::Good,
@@ -41,7 +41,7 @@ pub fn render_facts(snapshot: &Snapshot) -> Markup {
 }
 
 /// `lag` is the total, or the reason why it is unknown.
-pub fn render_lag(lag: &Result<TotalLag, String>, outlook: Outlook) -> Markup {
+pub fn render_lag(lag: &Result<TotalLag, String>, outlook: Outlook) -> Html {
     let records = lag.as_ref().ok().map(|lag| format!("{}{}", lag.bound, counted(lag.records, "record")));
     let behind = lag.as_ref().ok().and_then(|lag| match lag.behind {
         // The outlook is unknown if partitions are missing.

@@ -1,6 +1,6 @@
 //! The findings of `quire group explain`.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use quire_command::advice;
 use quire_command::group::explain::{Finding, Severity};
 use quire_command::output::counted;
@@ -12,7 +12,7 @@ use crate::view::{self, Tone};
 /// A stopped broker causes a finding for each of its partitions.
 const FINDINGS_MAX: usize = 10;
 
-pub fn render_list(status: &Status) -> Markup {
+pub fn render_list(status: &Status) -> Html {
     let (findings, is_measuring) = (&status.findings, status.is_measuring);
     html! {
         ul.findings {
@@ -45,7 +45,7 @@ pub fn render_list(status: &Status) -> Markup {
 }
 
 /// Renders a finding's severity. A group without members is not called slow.
-pub fn render_badge(finding: &Finding, has_members: bool) -> Markup {
+pub fn render_badge(finding: &Finding, has_members: bool) -> Html {
     let is_idle = finding.weight == Severity::Slow && !has_members;
     view::badge(finding.weight.into(), if is_idle { "idle" } else { finding.weight.name() })
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use axum::extract::State;
 use axum::routing::get;
-use maud::{Markup, html};
+use maud::{Html, html};
 use quire_client::GroupState;
 use quire_command::group::explain::Severity;
 use quire_command::group::state_name;
@@ -101,7 +101,7 @@ pub fn routes() -> Routes {
     Routes::new().route(LIST.path, get(page)).route(LIST.stream, get(events))
 }
 
-fn notices(traffic: &Traffic) -> Markup {
+fn notices(traffic: &Traffic) -> Html {
     html! {
         @for cause in &traffic.missing_groups { p.notice.warning { "Groups may be missing: " (view::text(cause)) "." } }
         @if traffic.unmeasured_groups > 0 {
@@ -120,7 +120,7 @@ fn state_order(group: &GroupRow) -> (Option<std::cmp::Reverse<Severity>>, bool, 
 }
 
 /// Every group that needs attention has a badge, because phones do not show the trend.
-fn render_state(group: &GroupRow) -> Markup {
+fn render_state(group: &GroupRow) -> Html {
     let tone = if group.state == GroupState::Reconciling { Tone::Warning } else { Tone::Neutral };
     html! {
         span.optional { (view::badge(tone, state_name(group.state))) }
@@ -134,7 +134,7 @@ fn render_state(group: &GroupRow) -> Markup {
     }
 }
 
-fn render_topics(group: &GroupRow) -> Markup {
+fn render_topics(group: &GroupRow) -> Html {
     html! {
         @for (index, topic) in group.topics.iter().take(TOPICS_SHOWN_MAX).enumerate() {
             @if index > 0 { ", " }
@@ -144,14 +144,14 @@ fn render_topics(group: &GroupRow) -> Markup {
     }
 }
 
-fn render_lag(group: &GroupRow) -> Markup {
+fn render_lag(group: &GroupRow) -> Html {
     if group.topics.is_empty() {
         return view::absent("no topics");
     }
     figure(group.lag.map(|lag| format_lag(lag, group.is_lag_inexact)))
 }
 
-fn render_trend(group: &GroupRow) -> Markup {
+fn render_trend(group: &GroupRow) -> Html {
     html! {
         (view::sparkline(&group.recent_lags))
         @match group.trend {
@@ -176,7 +176,9 @@ mod tests {
     #[test]
     fn a_group_that_is_behind_has_a_badge_before_it_has_a_finding() {
         let has_badge = |seconds| {
-            render_state(&group("a", 1, Some(seconds), Some(Trend::Rising))).0.ends_with(">behind</span>")
+            render_state(&group("a", 1, Some(seconds), Some(Trend::Rising)))
+                .into_string()
+                .ends_with(">behind</span>")
         };
         assert_eq!([9, 10].map(has_badge), [false, true]);
     }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use quire_client::{GroupMember, MemberPartition};
 use quire_command::group::away::session_remaining;
 use quire_command::group::explain::{Snapshot, is_heartbeat_overdue, member_name};
@@ -21,7 +21,7 @@ pub const NAME_CHARS_MAX: usize = 80;
 const COLUMNS: [(&str, &str); 5] =
     [("Member", ""), ("Client", "optional"), ("Host", "optional"), ("Status", ""), ("Assignment", "wide")];
 
-pub fn render_table(snapshot: &Snapshot, query: &Query) -> Markup {
+pub fn render_table(snapshot: &Snapshot, query: &Query) -> Html {
     let group = &snapshot.group;
     if group.members.is_empty() {
         return view::empty_state("The group has no members.");
@@ -34,7 +34,7 @@ pub fn render_table(snapshot: &Snapshot, query: &Query) -> Markup {
     }
 }
 
-fn render_row(snapshot: &Snapshot, member: &GroupMember) -> Markup {
+fn render_row(snapshot: &Snapshot, member: &GroupMember) -> Html {
     let name = |text: &str| view::line(text.as_bytes(), NAME_CHARS_MAX);
     let awaited: Vec<_> = member.awaited.iter().map(|(partition, _)| partition.clone()).collect();
     html! {
@@ -60,7 +60,7 @@ fn render_row(snapshot: &Snapshot, member: &GroupMember) -> Markup {
     }
 }
 
-fn render_status(member: &GroupMember) -> Markup {
+fn render_status(member: &GroupMember) -> Html {
     if member.is_away {
         view::badge(Tone::Warning, format!("away, {} left", format_duration(session_remaining(member))))
     } else if is_heartbeat_overdue(member) {
@@ -73,7 +73,7 @@ fn render_status(member: &GroupMember) -> Markup {
     }
 }
 
-fn render_assignment(partitions: &[MemberPartition]) -> Markup {
+fn render_assignment(partitions: &[MemberPartition]) -> Html {
     let mut topics: BTreeMap<&str, BTreeSet<u32>> = BTreeMap::new();
     for partition in partitions {
         topics.entry(&partition.topic).or_default().insert(partition.id.partition.0);

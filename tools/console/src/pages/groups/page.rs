@@ -6,7 +6,7 @@ use std::time::Duration;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 use quire_client::acl::{Operation, ResourceType};
 use quire_command::failure::Failure;
 use serde::{Deserialize, Serialize};
@@ -58,13 +58,13 @@ impl Query {
 /// The parts of the page that the stream replaces, apart from the charts.
 #[derive(Default)]
 struct Regions {
-    pause_button: Markup,
-    facts: Markup,
-    figures: Markup,
-    findings: Markup,
-    members: Markup,
-    partitions: Markup,
-    topics: Markup,
+    pause_button: Html,
+    facts: Html,
+    figures: Html,
+    findings: Html,
+    members: Html,
+    partitions: Html,
+    topics: Html,
 }
 
 pub async fn page(
@@ -155,7 +155,7 @@ impl Regions {
         }
     }
 
-    fn without_status(figures: Markup, sentence: &str) -> Regions {
+    fn without_status(figures: Html, sentence: &str) -> Regions {
         let empty = || view::empty_state(sentence);
         Regions { figures, findings: empty(), members: empty(), partitions: empty(), ..Regions::default() }
     }

@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use quire_client::{GroupProgress, ShareProgress};
 use quire_command::group::explain::{
     RETENTION_WARNING_TIME, Snapshot, is_beyond_end, member_name, share_problem, short_member_id,
@@ -30,7 +30,7 @@ const COLUMNS: [(&str, &str); 8] = [
 const SHARE_LAG_NOTE: &str = "The start offset is that of the oldest unfinished record. Lag counts the unfinished offsets from there on, \
     so it can include transaction markers, aborted records and compacted records.";
 
-pub fn render_table(snapshot: &Snapshot, query: &Query) -> Markup {
+pub fn render_table(snapshot: &Snapshot, query: &Query) -> Html {
     if snapshot.progress.is_empty() {
         return view::empty_state("The group has committed no offset and reads no partition.");
     }
@@ -61,7 +61,7 @@ pub fn render_table(snapshot: &Snapshot, query: &Query) -> Markup {
     }
 }
 
-fn render_row(snapshot: &Snapshot, progress: &GroupProgress) -> Markup {
+fn render_row(snapshot: &Snapshot, progress: &GroupProgress) -> Html {
     let owner = progress.member.and_then(|index| snapshot.group.members.get(index));
     let owner = owner.map(|owner| view::line(member_name(owner).as_bytes(), NAME_CHARS_MAX));
     let none = || html! { span.muted { "–" } };
@@ -105,7 +105,7 @@ fn render_row(snapshot: &Snapshot, progress: &GroupProgress) -> Markup {
     }
 }
 
-fn render_in_flight(in_flight: &ShareProgress) -> Markup {
+fn render_in_flight(in_flight: &ShareProgress) -> Html {
     html! {
         @if let Some(acquired) = in_flight.acquired { (thousands(acquired)) " acquired, " }
         @if in_flight.rejected > 0 { (thousands(in_flight.rejected)) " rejected, " }

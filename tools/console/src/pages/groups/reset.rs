@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use quire_client::{
     ErrorCode, GroupDescription, LiveReset, Offset, PartitionIndex, Position, Timestamp, TopicPartition,
 };
@@ -65,7 +65,7 @@ enum TargetKind {
 }
 
 /// Renders the form in its panel. The stream fills the list of topics, because it must not replace an input.
-pub fn render_panel(context: &Context, name: &str, topics: Markup) -> Markup {
+pub fn render_panel(context: &Context, name: &str, topics: Html) -> Html {
     let kinds = [
         ("beginning", "the beginning"),
         ("end", "the end"),
@@ -270,7 +270,7 @@ impl ResetGroup {
     }
 }
 
-fn dry_run(plan: &Plan) -> Markup {
+fn dry_run(plan: &Plan) -> Html {
     let columns = [
         ("Topic", ""),
         ("Partition", "number"),

@@ -132,7 +132,7 @@ mod tests {
 
     #[test]
     fn one_sample_with_lag_does_not_say_that_the_group_is_well() {
-        let show = |status: Status| super::super::findings::render_list(&status).0;
+        let show = |status: Status| super::super::findings::render_list(&status).into_string();
         let mut watch = Watch::default();
         assert!(show(watch.add(snapshot_at(0, 1000, 100))).contains("Measuring"));
         assert!(show(watch.add(snapshot_at(2, 1000, 900))).contains("nothing is wrong"));

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use quire_command::choice::ClusterChoice;
 use quire_command::cluster::brokers::{StatusLine, finding_detail, status_lines};
 use quire_command::cluster::verdict::{drained_brokers, listed_warnings, summarize_health};
@@ -53,7 +53,7 @@ pub fn collect(choice: &ClusterChoice, readings: &Readings) -> Vec<Entry> {
     entries
 }
 
-pub fn render(context: &Context, readings: &Readings, entries: &[Entry]) -> Markup {
+pub fn render(context: &Context, readings: &Readings, entries: &[Entry]) -> Html {
     let may_dismiss = readings.health.value().is_some_and(|health| health.may_administer);
     let failures = readings.failures();
     let is_pending =

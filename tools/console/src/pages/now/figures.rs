@@ -1,6 +1,6 @@
 //! The totals of the cluster, and its disks.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use quire_client::BrokerState;
 use quire_command::output::{bytes, thousands};
 
@@ -12,7 +12,7 @@ use crate::pages::list::{figure, format_lag, format_rate};
 use crate::view;
 
 /// Internal topics count as on the other pages, except in the rate. A total is unknown if one of its parts is.
-pub fn render_totals(readings: &Readings) -> Markup {
+pub fn render_totals(readings: &Readings) -> Html {
     let traffic = readings.traffic.value();
     let sum = |part: fn(&TopicRow) -> Option<u64>| traffic?.topics.iter().map(part).sum::<Option<u64>>();
     let rate = traffic.and_then(|it| {
@@ -38,7 +38,7 @@ pub fn render_totals(readings: &Readings) -> Markup {
     }
 }
 
-pub fn render_disks(readings: &Readings) -> Markup {
+pub fn render_disks(readings: &Readings) -> Html {
     const COLUMNS: [(&str, &str); 4] =
         [("Broker", ""), ("Used", "used"), ("Free", "number"), ("Full in", "number")];
     match &readings.health {
@@ -77,7 +77,7 @@ fn total_lag(traffic: &Traffic) -> Option<String> {
     Some(format_lag(lag, is_inexact))
 }
 
-fn disk_row(disk: &Disk) -> Markup {
+fn disk_row(disk: &Disk) -> Html {
     let percent = used_percent(disk.size_bytes, disk.free_bytes);
     let is_urgent = disk.full_in.is_some_and(|left| left < DISK_WARNING_TIME);
     html! {

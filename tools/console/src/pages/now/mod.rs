@@ -13,7 +13,7 @@ use axum::extract::State;
 use axum::response::Response;
 use axum::routing::get;
 use futures_util::StreamExt;
-use maud::{Markup, html};
+use maud::{Html, html};
 use quire_command::failure::Failure;
 
 use crate::change;
@@ -116,7 +116,7 @@ fn updates(context: &Context, readings: &Readings, may_create: bool) -> Vec<Upda
     regions.into_iter().chain([written, committed, lag, behind].map(view::Chart::update)).collect()
 }
 
-fn regions(context: &Context, readings: &Readings, may_create: bool) -> [(&'static str, Markup); 6] {
+fn regions(context: &Context, readings: &Readings, may_create: bool) -> [(&'static str, Html); 6] {
     let findings = attention::collect(&context.options.choice, readings);
     [
         ("sentence", sentence::render(readings, findings.first().map(|finding| finding.tone))),

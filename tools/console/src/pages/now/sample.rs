@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use quire_command::failure::Failure;
 use quire_command::sample::{self, PARTITIONS, TOPIC};
 use serde::{Deserialize, Serialize};
@@ -39,7 +39,7 @@ impl Change for LoadSample {
     }
 }
 
-pub fn render_offer(context: &Context, traffic: Option<&Traffic>, may_create: bool) -> Markup {
+pub fn render_offer(context: &Context, traffic: Option<&Traffic>, may_create: bool) -> Html {
     html! {
         @if traffic.is_some_and(|traffic| traffic.topics.iter().all(|topic| topic.is_internal)) {
             section.panel.empty.offer {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use quire_client::ClusterReport;
 use quire_command::cluster::verdict::{describe_drained, listed_warnings, summarize_health};
 use quire_command::output::{counted, thousands};
@@ -18,7 +18,7 @@ const NAME_CHARS_MAX: usize = 60;
 type Clause<'a> = (Option<&'a str>, String);
 
 /// `worst` is the tone of the worst finding.
-pub fn render(readings: &Readings, worst: Option<Tone>) -> Markup {
+pub fn render(readings: &Readings, worst: Option<Tone>) -> Html {
     let clauses = clauses(readings);
     let is_complete = readings.traffic.value().is_some()
         && (readings.health.value().is_some() || readings.is_health_refused());

@@ -1,6 +1,6 @@
 //! Renders a key or a value as JSON, text or a hex dump.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::de::IgnoredAny;
 
 use crate::view;
@@ -14,7 +14,7 @@ const INDENT_LEVELS_MAX: usize = 24;
 pub struct Content {
     pub format: &'static str,
     pub shown_bytes: usize,
-    pub html: Markup,
+    pub html: Html,
 }
 
 impl Content {
@@ -53,7 +53,7 @@ fn start_as_text(bytes: &[u8]) -> Option<&str> {
 }
 
 /// Changes only the white space between tokens, and the escapes of visible characters. `json` is valid, but its end may be cut off.
-fn indent_json(json: &str) -> Markup {
+fn indent_json(json: &str) -> Html {
     let mut rest = json;
     let tokens: Vec<_> = std::iter::from_fn(|| take_token(&mut rest)).collect();
     let (mut depth, mut parts) = (0_usize, Vec::new());
@@ -127,7 +127,7 @@ fn take_token<'a>(rest: &mut &'a str) -> Option<&'a str> {
     Some(token)
 }
 
-fn hex_dump(bytes: &[u8]) -> Markup {
+fn hex_dump(bytes: &[u8]) -> Html {
     let printable =
         |byte: &u8| if byte.is_ascii_graphic() || *byte == b' ' { char::from(*byte) } else { '.' };
     html! {
@@ -146,8 +146,13 @@ mod tests {
     /// Returns the format and the text that a browser would show.
     fn shown(bytes: &[u8]) -> (&'static str, String) {
         let content = Content::new(bytes);
-        let text: String =
-            content.html.0.split('<').filter_map(|part| Some(part.split_once('>')?.1)).collect();
+        let text: String = content
+            .html
+            .clone()
+            .into_string()
+            .split('<')
+            .filter_map(|part| Some(part.split_once('>')?.1))
+            .collect();
         (content.format, text.replace("&quot;", "\""))
     }
 
@@ -170,7 +175,7 @@ mod tests {
     fn deep_and_long_values_give_bounded_output() {
         let deep = Content::new(&[b"[".repeat(2_000_000), b"]".repeat(2_000_000)].concat());
         assert_eq!((deep.format, deep.shown_bytes), ("JSON", TEXT_BYTES_MAX));
-        assert!(deep.html.0.len() < 60 * TEXT_BYTES_MAX);
+        assert!(deep.html.into_string().len() < 60 * TEXT_BYTES_MAX);
         let cut_in_a_character = Content::new("€".repeat(100_000).as_bytes());
         assert_eq!((cut_in_a_character.format, cut_in_a_character.shown_bytes), ("text", TEXT_BYTES_MAX - 1));
     }

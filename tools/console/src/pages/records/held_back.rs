@@ -1,6 +1,6 @@
 //! Finds and explains the places where an open transaction ends a committed read early.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use quire_client::{IsolationLevel, PartitionIndex, PartitionOffset, Position};
 use quire_command::failure::Failure;
 use quire_command::output::{counted, thousands};
@@ -73,7 +73,7 @@ impl HeldBack {
     }
 
     /// Renders nothing if no record is held back. `uncommitted` is the address of a view that has those records.
-    pub fn notice(&self, topic: &str, uncommitted: &str) -> Markup {
+    pub fn notice(&self, topic: &str, uncommitted: &str) -> Html {
         html! {
             @if let Some(sentence) = self.describe() {
                 p.notice.warning {

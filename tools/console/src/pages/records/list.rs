@@ -7,7 +7,7 @@ use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::response::Response;
 use futures_util::{FutureExt, StreamExt, stream};
-use maud::{Markup, html};
+use maud::{Html, html};
 use quire_client::PartitionIndex;
 use quire_command::connect::existing_topic_failure;
 use quire_command::output::thousands;
@@ -113,7 +113,7 @@ async fn count_partitions(context: &Context, name: &str) -> Result<usize, PageEr
     Ok(described.map_err(|error| existing_topic_failure(name, error))?.partitions.len())
 }
 
-fn render_form(name: &str, query: &Query, partitions: usize) -> Markup {
+fn render_form(name: &str, query: &Query, partitions: usize) -> Html {
     let input = |label, name, value: &Option<String>, placeholder| {
         let key = (name == "text").then_some("/");
         view::field(
@@ -160,7 +160,7 @@ fn render_form(name: &str, query: &Query, partitions: usize) -> Markup {
     }
 }
 
-fn render_results(name: &str, query: &Query, held: &HeldBack) -> Markup {
+fn render_results(name: &str, query: &Query, held: &HeldBack) -> Html {
     let download = |format| {
         address::with_query(
             &format!("{}/download/{format}", address::topic(name)),
@@ -198,7 +198,7 @@ fn render_results(name: &str, query: &Query, held: &HeldBack) -> Markup {
     }
 }
 
-fn render_command(context: &Context, name: &str, query: &Query, partitions: usize) -> Markup {
+fn render_command(context: &Context, name: &str, query: &Query, partitions: usize) -> Html {
     let is_partial = query.partition.is_none() && partitions > COMMAND_PARTITIONS_MAX;
     let line = CommandLine::new(&context.options.choice, "consume")
         .argument(name)

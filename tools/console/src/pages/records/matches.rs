@@ -8,7 +8,7 @@ use std::str::FromStr;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use futures_util::{StreamExt, stream};
-use maud::Markup;
+use maud::Html;
 use quire_client::Bytes;
 use quire_command::failure::Failure;
 use quire_command::record::filter::FilterArgs;
@@ -96,7 +96,7 @@ pub struct Matches {
 }
 
 impl Matches {
-    pub async fn render_rows(&self, source: &TopicSource<'_>) -> Result<Markup, Failure> {
+    pub async fn render_rows(&self, source: &TopicSource<'_>) -> Result<Html, Failure> {
         let rows = self.rows.iter().map(|(_, row)| row).collect();
         render_rows(source, rows).await
     }

@@ -1,6 +1,6 @@
 //! The parameters that select records.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use quire_client::{Offset, PartitionDescription, Position, TimeRange, Timestamp, TopicDescription};
 use quire_command::failure::Failure;
 use quire_command::output::{counted, list, thousands};
@@ -116,7 +116,7 @@ impl Query {
     }
 
     /// Describes the filter as ` with the key “a” and the text “b”`. Renders nothing without a filter.
-    pub fn describe_filter(&self) -> Markup {
+    pub fn describe_filter(&self) -> Html {
         let conditions =
             [("key", &self.key), ("header", &self.header), ("text", &self.text), ("field", &self.field)];
         let conditions = conditions.into_iter().filter_map(|(name, value)| Some((name, value.as_ref()?)));
@@ -205,7 +205,7 @@ impl Selection {
 }
 
 /// Names the partitions whose records are missing from the page. Renders nothing if all are readable.
-pub fn unreadable_notice(partitions: &[&PartitionDescription]) -> Markup {
+pub fn unreadable_notice(partitions: &[&PartitionDescription]) -> Html {
     let missing: Vec<_> = partitions.iter().filter(|it| !has_known_offsets(it)).collect();
     let first: Vec<_> = missing.iter().take(8).map(|it| it.partition.0).collect();
     html! {
@@ -223,7 +223,7 @@ pub fn unreadable_notice(partitions: &[&PartitionDescription]) -> Markup {
 pub const DELETED_RECORDS: &str = "Retention or a trim has deleted records of this range of time.";
 
 /// Counts the batches that a read skipped. Renders nothing if there were none.
-pub fn skipped_batches_notice(batches: u64) -> Markup {
+pub fn skipped_batches_notice(batches: u64) -> Html {
     html! { @if batches > 0 { p.notice.warning { "Batches with malformed records were skipped: " (thousands(batches)) "." } } }
 }
 

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use quire_client::{ConsumedRecord, IsolationLevel};
 use quire_command::schema::{DecodedRecord, Decoder, Decoding, Primitive};
 use serde::{Deserialize, Serialize};
@@ -46,7 +46,7 @@ impl Reading {
     }
 
     /// Renders the form fields `key_as` and `value_as`.
-    pub fn format_fields(self) -> Markup {
+    pub fn format_fields(self) -> Html {
         let menu = |name, chosen: Option<ReadAs>| {
             html! {
                 select name=(name) {
@@ -62,14 +62,14 @@ impl Reading {
     }
 
     /// Renders a form field for each parameter.
-    pub fn fields(self) -> Markup {
+    pub fn fields(self) -> Html {
         html! {
             (self.format_fields())
             label.check { input type="checkbox" name="uncommitted" value="true" checked[self.is_uncommitted()]; "Uncommitted records" }
         }
     }
 
-    pub fn hidden_fields(self) -> Markup {
+    pub fn hidden_fields(self) -> Html {
         html! {
             input type="hidden" name="uncommitted" value=[self.uncommitted];
             input type="hidden" name="key_as" value=[self.key_as];

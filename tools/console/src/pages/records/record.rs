@@ -6,7 +6,7 @@ use std::sync::atomic::AtomicU64;
 use axum::extract::{Path, State};
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use maud::{Markup, html};
+use maud::{Html, html};
 use quire_client::{Bytes, ConsumedRecord, DeadLetter, IsolationLevel, PartitionIndex, Position};
 use quire_command::failure::Failure;
 use quire_command::output::{bytes, counted, thousands};
@@ -162,7 +162,7 @@ fn explain_absence(found: &Lookup) -> String {
     }
 }
 
-fn explain_hidden(hidden: Hidden, topic: &str, found: &Lookup) -> Markup {
+fn explain_hidden(hidden: Hidden, topic: &str, found: &Lookup) -> Html {
     html! {
         @match hidden {
             Hidden::Aborted => p.notice.bad { "This record's transaction was aborted. Committed readers never receive it." },
@@ -175,7 +175,7 @@ fn explain_hidden(hidden: Hidden, topic: &str, found: &Lookup) -> Markup {
     }
 }
 
-fn render_details(record: &ConsumedRecord, decoded: &DecodedRecord) -> Markup {
+fn render_details(record: &ConsumedRecord, decoded: &DecodedRecord) -> Html {
     let address = address::record(&record.topic, record.partition.0, record.offset.0);
     let size =
         |content: &Option<Bytes>| content.as_ref().map_or("null".to_owned(), |it| bytes(it.len() as u64));
@@ -208,7 +208,7 @@ fn render_details(record: &ConsumedRecord, decoded: &DecodedRecord) -> Markup {
     }
 }
 
-fn content_panel(title: &str, stored: Option<&[u8]>, decoding: &Decoding, download: &str) -> Markup {
+fn content_panel(title: &str, stored: Option<&[u8]>, decoding: &Decoding, download: &str) -> Html {
     let data = decoding.json().map(str::as_bytes).or(stored);
     let content = data.filter(|data| !data.is_empty()).map(|data| (Content::new(data), data.len()));
     html! {
@@ -240,7 +240,7 @@ fn content_panel(title: &str, stored: Option<&[u8]>, decoding: &Decoding, downlo
     }
 }
 
-fn dead_letter(origin: &DeadLetter) -> Markup {
+fn dead_letter(origin: &DeadLetter) -> Html {
     let short = |text: &str| view::line(text.as_bytes(), HEADER_CHARS_MAX);
     let place = html! { (short(&origin.topic)) ", partition " (origin.partition.0) ", offset " (thousands(origin.offset.0)) };
     // Any producer can write these headers, and other text could lead to another page.

@@ -1,6 +1,6 @@
 //! One record as a table row.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use quire_client::{Bytes, ConsumedRecord, DeadLetter, Timestamp};
 use quire_command::failure::Failure;
 use quire_command::output::{bytes, thousands};
@@ -45,12 +45,12 @@ pub struct Row {
 struct Cell {
     start: Option<Vec<u8>>,
     chars_max: usize,
-    badge: Option<Markup>,
-    reason: Option<Markup>,
+    badge: Option<Html>,
+    reason: Option<Html>,
 }
 
 /// Renders rows that were read from `source`, and marks those that committed readers do not receive.
-pub async fn render_rows(source: &TopicSource<'_>, rows: Vec<&Row>) -> Result<Markup, Failure> {
+pub async fn render_rows(source: &TopicSource<'_>, rows: Vec<&Row>) -> Result<Html, Failure> {
     let places = rows.iter().map(|row| row.place).collect_set();
     let hidden = find_hidden(source, places).await?;
     Ok(html! { @for row in rows { (row.render(source.reading, hidden.get(&row.place).copied())) } })
@@ -76,7 +76,7 @@ impl Row {
         }
     }
 
-    fn render(&self, reading: Reading, hidden: Option<Hidden>) -> Markup {
+    fn render(&self, reading: Reading, hidden: Option<Hidden>) -> Html {
         let (partition, offset) = self.place;
         let tone = if hidden == Some(Hidden::Aborted) { Tone::Bad } else { Tone::Warning };
         html! {
@@ -117,7 +117,7 @@ impl Cell {
         Cell { start, chars_max, badge, reason }
     }
 
-    fn render(&self) -> Markup {
+    fn render(&self) -> Html {
         html! {
             @if let Some(badge) = &self.badge { (badge) " " }
             (preview(self.start.as_deref(), self.chars_max))
@@ -135,7 +135,7 @@ fn short_id(id: SchemaId) -> String {
 }
 
 /// Renders the start of a key or value on one line. The marks for null and empty differ in style from the same words as data.
-pub fn preview(content: Option<&[u8]>, chars_max: usize) -> Markup {
+pub fn preview(content: Option<&[u8]>, chars_max: usize) -> Html {
     match content {
         None => html! { span.absent { "null" } },
         Some([]) => html! { span.absent { "empty" } },

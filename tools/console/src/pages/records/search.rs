@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use quire_client::TopicDescription;
 use quire_command::failure::Failure;
 use quire_command::output::{counted, thousands};
@@ -143,7 +143,7 @@ async fn indexed_key<'a>(
 }
 
 /// Names the likely mistakes of a search that found nothing.
-fn render_advice(query: &Query) -> Markup {
+fn render_advice(query: &Query) -> Html {
     html! {
         @if query.field.is_some() {
             p.muted {
@@ -160,7 +160,7 @@ fn render_advice(query: &Query) -> Markup {
     }
 }
 
-fn explain_gaps(query: &Query) -> Markup {
+fn explain_gaps(query: &Query) -> Html {
     html! {
         p.muted {
             "Some offsets have no row: those of transactions' markers"
@@ -213,7 +213,7 @@ impl SearchState {
 }
 
 /// `total` counts offsets, and compaction may have removed some of their records.
-fn render_progress(read: u64, total: u64) -> Markup {
+fn render_progress(read: u64, total: u64) -> Html {
     html! {
         p { "Read " (thousands(read)) " of at most " (counted(total, "record")) "." }
         progress value=(read) max=(total) aria-label="Progress" {}
@@ -228,7 +228,7 @@ fn page_names(query: &Query) -> (&'static str, &'static str) {
     }
 }
 
-fn render_pager(name: &str, query: &Query, order: &str, next: Option<SortKey>) -> Markup {
+fn render_pager(name: &str, query: &Query, order: &str, next: Option<SortKey>) -> Html {
     let (to_first, to_next) = page_names(query);
     let address = |after| address::with_query(&address::topic(name), &Query { after, ..query.clone() });
     html! {

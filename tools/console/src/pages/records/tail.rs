@@ -6,7 +6,7 @@
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use quire_client::Position;
 use quire_command::failure::Failure;
 use quire_command::output::{counted, thousands};
@@ -81,8 +81,9 @@ pub async fn run(
         if let Some(rows) = rows {
             drop(updates.send(Update::new("rows", rows).with_cursor(tail.state.cursor())).await);
         }
-        if sent_status != status.0 {
-            sent_status.clone_from(&status.0);
+        let status_text = status.clone().into_string();
+        if sent_status != status_text {
+            sent_status = status_text;
             drop(updates.send(Update::new("status", status).with_cursor(tail.state.cursor())).await);
         }
         // A topic with thousands of partitions is polled less often.
@@ -99,7 +100,7 @@ struct Tail<'a> {
 
 impl Tail<'_> {
     /// Returns the new rows, if any, and the status. A failure leaves the state unchanged.
-    async fn poll(&mut self) -> Result<(Option<Markup>, Markup), Failure> {
+    async fn poll(&mut self) -> Result<(Option<Html>, Html), Failure> {
         let topic = self.source.describe().await?;
         let selection = self.query.check(topic.partitions.len())?;
         let partitions = selection.partitions(&topic);
@@ -210,7 +211,7 @@ impl TailState {
         serde_json::to_string(&state).expect("the state has only numbers")
     }
 
-    fn describe(&self, query: &Query) -> Markup {
+    fn describe(&self, query: &Query) -> Html {
         let left_out = if query.is_search() { self.matched } else { self.arrived }.saturating_sub(self.shown);
         html! {
             p {
@@ -289,14 +290,14 @@ mod tests {
     fn skipped_batches_are_still_reported_after_a_pause() {
         let state = after_pause(&TailState { unreadable_batches: 2, ..TailState::default() });
         let query = crate::params::parse("").expect("an empty query");
-        assert!(state.describe(&query).0.contains("malformed records were skipped: 2"));
+        assert!(state.describe(&query).into_string().contains("malformed records were skipped: 2"));
     }
 
     #[test]
     fn offsets_that_were_not_read_make_the_counts_upper_bounds() {
         let text = TailState { arrived: 300, unread: 250, shown: 50, ..TailState::default() }
             .describe(&Query::default())
-            .0;
+            .into_string();
         assert!(
             text.contains("At most 300 records arrived</strong>: 50 shown, at most 250 left out."),
             "{text}"

@@ -1,6 +1,6 @@
 //! Counts the records that a view shows or searches as bytes although they have a schema.
 
-use maud::{Markup, Render, html};
+use maud::{Output, ToHtml, html};
 use quire_command::output::{counted, thousands};
 use quire_command::record::filter::FilterArgs;
 use quire_command::schema::{DecodedRecord, Decoding};
@@ -50,15 +50,15 @@ impl Undecoded {
     }
 }
 
-impl Render for Undecoded {
-    fn render(&self) -> Markup {
-        html! {
+impl ToHtml for Undecoded {
+    fn append_html_to(&self, output: &mut Output) {
+        output.push(html! {
             @if self.records > 0 {
                 p.notice.warning {
                     "Records that were read but not decoded: " (thousands(self.records)) ". They are shown and searched as bytes. "
                     @if let Some(reason) = &self.first_reason { (view::line(reason.as_bytes(), REASON_CHARS_MAX)) }
                 }
             }
-        }
+        });
     }
 }

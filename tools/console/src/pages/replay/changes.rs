@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::ValueEnum;
-use maud::{Markup, html};
+use maud::{Html, html};
 use quire_client::acl::{Operation, ResourceType};
 use quire_client::{Client, Position, Replay, Timestamp};
 use quire_command::failure::Failure;
@@ -57,7 +57,7 @@ pub struct IntoTopic {
     previewed: String,
 }
 
-pub fn into_topic_panel(context: &Context, selection: &Selection) -> Markup {
+pub fn into_topic_panel(context: &Context, selection: &Selection) -> Html {
     let fields = html! {
         (window_fields(selection))
         .toolbar.destination {
@@ -210,7 +210,7 @@ impl Change for IntoTopic {
     }
 }
 
-fn window_fields(selection: &Selection) -> Markup {
+fn window_fields(selection: &Selection) -> Html {
     let Query { topic, from, length, .. } = selection.query();
     super::hidden_fields(&[("topic", &topic), ("from", &from), ("length", &length)])
 }

@@ -15,7 +15,7 @@ use std::time::Duration;
 use axum::extract::State;
 use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::get;
-use maud::{Markup, html};
+use maud::{Html, html};
 use quire_client::TopicSummary;
 use quire_command::failure::Failure;
 use quire_command::{connect, time};
@@ -56,7 +56,7 @@ async fn page(
 ) -> Result<Response, PageError> {
     let topics = context.client.admin().list_topics().await?;
     let title = format!("Replay {}", query.topic);
-    let page = |content: Markup| {
+    let page = |content: Html| {
         Page::new(
             Section::Replay,
             title.trim_end(),
@@ -116,7 +116,7 @@ async fn last_window_address(context: &Context, query: &Query) -> Result<String,
     Ok(Selection { topic: query.topic.clone(), window, pace, reading }.address("/replay", None))
 }
 
-fn render_heading(topic: &str, topics: &[TopicSummary]) -> Markup {
+fn render_heading(topic: &str, topics: &[TopicSummary]) -> Html {
     let is_known = topics.iter().any(|it| it.name == topic);
     let chooser = html! {
         form.actions action="/replay" {
@@ -132,7 +132,7 @@ fn render_heading(topic: &str, topics: &[TopicSummary]) -> Markup {
     )
 }
 
-fn render_introduction(topics: &[TopicSummary]) -> Markup {
+fn render_introduction(topics: &[TopicSummary]) -> Html {
     let linked: Vec<_> = topics.iter().filter(|topic| !topic.name.starts_with("__")).collect();
     let content = html! {
         p { "A replay shows the records of all partitions of a topic in the order of time, as they happened or faster." }
@@ -148,7 +148,7 @@ fn render_introduction(topics: &[TopicSummary]) -> Markup {
 }
 
 /// Shows the checked window, or else the text that the user must correct.
-fn window_form(typed: &Query, selection: Option<&Selection>) -> Markup {
+fn window_form(typed: &Query, selection: Option<&Selection>) -> Html {
     let query = selection.map_or_else(|| typed.clone(), Selection::query);
     html! {
         form.toolbar.window action="/replay" {
@@ -170,7 +170,7 @@ fn window_form(typed: &Query, selection: Option<&Selection>) -> Markup {
     }
 }
 
-fn render_player(context: &Context, selection: &Selection, cursor: Cursor) -> Markup {
+fn render_player(context: &Context, selection: &Selection, cursor: Cursor) -> Html {
     let (query, window, clock) = (selection.query(), selection.window, cursor.position.clock);
     let address = |path| selection.address(path, None);
     html! {
@@ -220,6 +220,6 @@ fn render_player(context: &Context, selection: &Selection, cursor: Cursor) -> Ma
     }
 }
 
-fn hidden_fields(fields: &[(&str, &str)]) -> Markup {
+fn hidden_fields(fields: &[(&str, &str)]) -> Html {
     html! { @for (name, value) in fields { input type="hidden" name=(name) value=(value); } }
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use axum::extract::State;
-use maud::{Markup, html};
+use maud::{Html, html};
 use quire_client::{Client, DeadLetter, Extent, PartitionIndex, Position, Speed, TimeRange, Timestamp};
 use quire_command::failure::Failure;
 use quire_command::group::outstanding::is_dead_letter_topic;
@@ -107,7 +107,7 @@ pub async fn dead_letters(
             timeline::measure(&context.client, &selection, selection.window).await?.partitions;
         partitions.truncate(SAMPLED_PARTITIONS);
         if partitions.is_empty() || !has_dead_letters(&context.client, &selection, partitions).await? {
-            return Ok(Fragment(Markup::default()));
+            return Ok(Fragment(Html::default()));
         }
     }
     let letters = send_back::count(&context, &topic.name).await?;

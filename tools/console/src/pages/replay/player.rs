@@ -7,7 +7,7 @@ use std::time::Duration;
 use axum::extract::State;
 use axum::response::Response;
 use futures_util::stream::{self, StreamExt};
-use maud::{Markup, html};
+use maud::{Html, html};
 use quire_client::{ConsumeError, ConsumedRecord, Replay, Speed, Timestamp};
 use quire_command::failure::Failure;
 use quire_command::output::{counted, thousands};
@@ -122,7 +122,7 @@ pub async fn played_rows(
 }
 
 /// Renders the clock and the counts. `early_end` says why the replay ended before its window did.
-pub fn figures(window: Window, cursor: Cursor, clock: Timestamp, early_end: Option<&str>) -> Markup {
+pub fn figures(window: Window, cursor: Cursor, clock: Timestamp, early_end: Option<&str>) -> Html {
     let percent = (window.fraction(clock) * 100.0).floor();
     html! {
         (view::stat("Replay clock (UTC)", view::timestamp(clock)))
@@ -135,7 +135,7 @@ pub fn figures(window: Window, cursor: Cursor, clock: Timestamp, early_end: Opti
 }
 
 /// Renders the mark on the histogram.
-pub fn playhead(window: Window, clock: Timestamp) -> Markup {
+pub fn playhead(window: Window, clock: Timestamp) -> Html {
     let x = format!("{:.2}%", window.fraction(clock) * 100.0);
     html! { svg aria-hidden="true" { rect width=(x) height="100%" {} line x1=(x) x2=(x) y2="100%" {} } }
 }
@@ -189,7 +189,7 @@ impl Player {
     }
 
     /// A replay never goes back in time, so it cannot play the records that a commit has released behind its cursor.
-    fn skip_notice(&self) -> Markup {
+    fn skip_notice(&self) -> Html {
         html! {
             @if self.may_have_skipped {
                 p.notice.warning {
@@ -251,11 +251,7 @@ impl Player {
     }
 }
 
-async fn read_before(
-    context: &Context,
-    selection: &Selection,
-    end: MergePosition,
-) -> Result<Markup, Failure> {
+async fn read_before(context: &Context, selection: &Selection, end: MergePosition) -> Result<Html, Failure> {
     let (client, source) = (&context.client, selection.source(context));
     // Widens the span until it has enough records, so that a busy window is not read from its start.
     let (mut from, mut span_ms) = (end.clock, 16);

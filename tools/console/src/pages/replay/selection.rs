@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use quire_client::{Client, Position, Replay, ReplayBuilder, Speed, TimeRange, Timestamp};
 use quire_command::failure::Failure;
 use quire_command::replay::speed::{parse_speed, show_speed, speed_factor};
@@ -155,7 +155,7 @@ impl Pace {
     pub const FLAT_OUT: Pace = Pace { speed: Speed::FlatOut, skips_silences: false };
 
     /// Renders the form fields `speed` and `skip`.
-    pub fn fields(self) -> Markup {
+    pub fn fields(self) -> Html {
         let mut speeds: Vec<_> = SPEEDS.map(Speed::Times).into_iter().chain([Speed::FlatOut]).collect();
         if !speeds.contains(&self.speed) {
             speeds.insert(0, self.speed);
@@ -213,7 +213,7 @@ impl Selection {
         .await
     }
 
-    pub fn held_back_notice(&self, held: &HeldBack) -> Markup {
+    pub fn held_back_notice(&self, held: &HeldBack) -> Html {
         held.notice(
             &self.topic,
             &address::with_query("/replay", &Query { uncommitted: Some(true), ..self.query() }),

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::State;
-use maud::{Markup, html};
+use maud::{Html, html};
 use quire_client::{Client, ConsumeError, Replay, Speed};
 use quire_command::failure::Failure;
 use quire_command::group::outstanding::OutstandingLetters;
@@ -69,7 +69,7 @@ pub async fn count(context: &Context, topic: &str) -> Result<Option<OutstandingL
     Ok(OutstandingLetters::of_topic(&admin, &described).await)
 }
 
-pub fn panel(context: &Context, topic: &str, letters: Option<&OutstandingLetters>) -> Markup {
+pub fn panel(context: &Context, topic: &str, letters: Option<&OutstandingLetters>) -> Html {
     let fields = html! {
         (super::hidden_fields(&[("topic", topic)]))
         .toolbar {
@@ -187,7 +187,7 @@ async fn open(
     Ok(selection::open(builder.start_offsets(starts)).await?.0)
 }
 
-fn describe_origins(sender: &OriginSender) -> Markup {
+fn describe_origins(sender: &OriginSender) -> Html {
     let columns = [
         ("Origin", ""),
         ("Partition", "number"),

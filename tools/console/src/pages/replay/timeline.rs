@@ -1,6 +1,6 @@
 //! Counts the records of a window from lookups by time, without reading them, and draws the counts.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use quire_client::{Client, PartitionIndex, PartitionOffset, Position, Timestamp};
 use quire_command::connect;
 use quire_command::failure::Failure;
@@ -73,7 +73,7 @@ pub async fn count_bars(
 }
 
 /// Draws the bars. Each links to its moment; by keyboard, the field "From" does the same.
-pub fn histogram(selection: &Selection, bars: &[Bar]) -> Markup {
+pub fn histogram(selection: &Selection, bars: &[Bar]) -> Html {
     let highest = bars.iter().map(|bar| bar.records).fold(1, u64::max);
     html! {
         svg.histogram viewBox={ "0 0 " (bars.len()) " 100" } preserveAspectRatio="none" aria-hidden="true" {

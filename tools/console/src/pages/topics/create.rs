@@ -5,7 +5,7 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 
 use axum::extract::State;
-use maud::{Markup, html};
+use maud::{Html, html};
 use quire_client::{NewTopic, TopicDefaults};
 use quire_command::failure::Failure;
 use quire_command::flags::parse_key_value;
@@ -85,7 +85,7 @@ pub async fn page(State(context): State<Arc<Context>>) -> Page {
     Page::new(Section::Topics, "New topic", body)
 }
 
-fn defaults_table(defaults: &TopicDefaults) -> Markup {
+fn defaults_table(defaults: &TopicDefaults) -> Html {
     let rows = html! {
         @for (key, value) in &defaults.values {
             tr {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use quire_command::failure::Failure;
 use quire_command::output::{bytes, counted};
 use quire_command::topic::partitions::record_count;
@@ -23,7 +23,7 @@ pub struct DeleteTopic {
     topic_id: String,
 }
 
-pub fn render_panel(context: &Context, topic: &str) -> Markup {
+pub fn render_panel(context: &Context, topic: &str) -> Html {
     let fields = html! {
         input type="hidden" name="topic" value=(topic);
         p.muted { "Deletes the topic with all its records." }

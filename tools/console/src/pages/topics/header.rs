@@ -1,6 +1,6 @@
 //! The title and the tabs that all views of a topic share.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use quire_client::Timestamp;
 use quire_client::acl::{Operation, ResourceType};
 use quire_command::time;
@@ -13,16 +13,16 @@ use crate::pages::permissions::may_change;
 use crate::view::{self, Tone};
 
 /// Renders the header of topic `name`. `current_tab` is "Partitions", "Settings" or "Produce".
-pub async fn header(context: &Context, name: &str, current_tab: &str) -> Markup {
+pub async fn header(context: &Context, name: &str, current_tab: &str) -> Html {
     render(context, name, current_tab, None).await
 }
 
 /// Renders the header above records. Its replay starts at `time`, if the page has one.
-pub async fn records_header(context: &Context, name: &str, time: Option<Timestamp>) -> Markup {
+pub async fn records_header(context: &Context, name: &str, time: Option<Timestamp>) -> Html {
     render(context, name, "Records", time.filter(|time| *time != Timestamp::NONE)).await
 }
 
-async fn render(context: &Context, name: &str, current_tab: &str, replay_from: Option<Timestamp>) -> Markup {
+async fn render(context: &Context, name: &str, current_tab: &str, replay_from: Option<Timestamp>) -> Html {
     let from = replay_from.map(time::show).unwrap_or_default();
     let tab = |label, path: &str| (label, format!("{}{path}", address::topic(name)));
     let mut tabs = vec![tab("Records", ""), tab("Partitions", "/partitions"), tab("Settings", "/settings")];

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use axum::extract::State;
 use axum::routing::get;
-use maud::{Markup, html};
+use maud::{Html, html};
 use quire_command::output::{bytes, thousands};
 
 use crate::address;
@@ -95,14 +95,14 @@ pub fn routes() -> Routes {
     Routes::new().route(LIST.path, get(page)).route(LIST.stream, get(events))
 }
 
-fn render_name(topic: &TopicRow) -> Markup {
+fn render_name(topic: &TopicRow) -> Html {
     html! {
         a href=(address::topic(&topic.name)) { (view::text(&topic.name)) }
         @if topic.is_internal { " " (view::badge(Tone::Neutral, "internal")) }
     }
 }
 
-fn render_health(topic: &TopicRow) -> Markup {
+fn render_health(topic: &TopicRow) -> Html {
     match (topic.unavailable, topic.under_replicated) {
         (0, 0) => view::badge(Tone::Good, "healthy"),
         (0, count) => view::badge(Tone::Warning, format!("{} under-replicated", thousands(count))),

@@ -16,7 +16,7 @@ mod undelete;
 
 pub use self::undelete::offer as offer_undeletion;
 use axum::routing::get;
-use maud::{Markup, html};
+use maud::{Html, html};
 use quire_command::output::counted;
 
 use header::header;
@@ -48,7 +48,7 @@ pub fn routes() -> Routes {
 }
 
 /// Renders the first partitions of a preview. Each item is the cells of one row.
-fn plan_table(columns: &[(&str, &str)], rows: impl ExactSizeIterator<Item = Markup>) -> Markup {
+fn plan_table(columns: &[(&str, &str)], rows: impl ExactSizeIterator<Item = Html>) -> Html {
     let left_out = rows.len().saturating_sub(PLAN_ROWS_MAX) as u64;
     html! {
         (view::table("Changed partitions", columns, html! { @for cells in rows.take(PLAN_ROWS_MAX) { tr { (cells) } } }))

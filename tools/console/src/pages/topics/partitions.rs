@@ -6,7 +6,7 @@ use std::time::Duration;
 use axum::extract::{Path, State};
 use axum::response::Response;
 use axum::routing::get;
-use maud::{Markup, html};
+use maud::{Html, html};
 use quire_client::archive::ArchiveStatus;
 use quire_client::{BrokerId, PartitionDescription, TopicDescription};
 use quire_command::failure::Failure;
@@ -104,7 +104,7 @@ async fn refresh(context: Arc<Context>, name: String, query: Query) -> Vec<Updat
     )]
 }
 
-fn render_archive(status: &ArchiveStatus) -> Markup {
+fn render_archive(status: &ArchiveStatus) -> Html {
     const PROBLEMS_MAX: usize = 5;
     let problems = archive::list_problems(status);
     let tone = if problems.is_empty() { Tone::Neutral } else { Tone::Warning };
@@ -118,7 +118,7 @@ fn render_archive(status: &ArchiveStatus) -> Markup {
 }
 
 impl Overview<'_> {
-    fn render(&self) -> Markup {
+    fn render(&self) -> Html {
         let shows_all = self.query.problems != Some(true);
         let shown: Vec<_> = self
             .topic
@@ -151,7 +151,7 @@ impl Overview<'_> {
         }
     }
 
-    fn figures(&self) -> Markup {
+    fn figures(&self) -> Html {
         let topic = self.topic;
         let of_logs = |figure: String| match (self.has_logs, partitions::is_count_known(topic)) {
             (false, _) => html! { span.muted { "…" } },
@@ -172,7 +172,7 @@ impl Overview<'_> {
         }
     }
 
-    fn render_row(&self, partition: &PartitionDescription) -> Markup {
+    fn render_row(&self, partition: &PartitionDescription) -> Html {
         let is_known = self.has_logs && has_known_offsets(partition);
         let of_log = |cell: String| html! { @if is_known { (cell) } @else if self.has_logs { (view::unknown()) } @else { "…" } };
         let index = partition.partition.0;
@@ -207,7 +207,7 @@ fn is_confirmed(partition: &PartitionDescription) -> bool {
 }
 
 /// Renders a replica's broker, with its state unless it is in sync and has every record.
-fn render_replica(partition: &PartitionDescription, broker: BrokerId, has_logs: bool) -> Markup {
+fn render_replica(partition: &PartitionDescription, broker: BrokerId, has_logs: bool) -> Html {
     let is_silent = has_logs && !partition.logs.iter().any(|log| log.broker == broker);
     let is_in_sync = partition.in_sync_replicas.contains(&broker);
     let label = html! {

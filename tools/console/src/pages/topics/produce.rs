@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use axum::extract::{Path, State};
 use bytes::Bytes;
-use maud::{Markup, html};
+use maud::{Html, html};
 use quire_client::TopicDescription;
 use quire_client::acl::{Operation, ResourceType};
 use quire_client::{PartitionIndex, Position, Record, SendError};
@@ -230,7 +230,7 @@ impl Change for ProduceRecord {
     }
 }
 
-async fn warn_of_schema(context: &Context, topic: &str, part: RecordPart) -> Markup {
+async fn warn_of_schema(context: &Context, topic: &str, part: RecordPart) -> Html {
     html! {
         @if context.options.decoder.has_subject(topic, part).await {
             p.notice.warning {

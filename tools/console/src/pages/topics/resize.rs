@@ -4,7 +4,7 @@ use std::hash::{DefaultHasher, Hasher};
 use std::num::NonZeroU32;
 use std::sync::Arc;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use quire_client::{TopicAlteration, TopicDescription};
 use quire_command::connect;
 use quire_command::failure::Failure;
@@ -42,7 +42,7 @@ pub struct ChangeReplicas {
     plan: u64,
 }
 
-pub fn partitions_panel(context: &Context, topic: &TopicDescription) -> Markup {
+pub fn partitions_panel(context: &Context, topic: &TopicDescription) -> Html {
     let count = topic.partitions.len();
     let input = html! { input type="number" name="partitions" required min=(count + 1) max=(limits::TOPIC_PARTITIONS_MAX); };
     let fields = html! {
@@ -53,7 +53,7 @@ pub fn partitions_panel(context: &Context, topic: &TopicDescription) -> Markup {
     view::panel("Partitions", html! { .padded { (change::form::<AddPartitions>(context, fields)) } })
 }
 
-pub fn replicas_panel(context: &Context, topic: &TopicDescription) -> Markup {
+pub fn replicas_panel(context: &Context, topic: &TopicDescription) -> Html {
     let input = html! { input type="number" name="replicas" required min="1" max=(limits::REPLICAS_MAX); };
     let fields = html! {
         input type="hidden" name="topic" value=(topic.name);

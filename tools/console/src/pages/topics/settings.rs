@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use axum::extract::{Path, State};
-use maud::{Markup, html};
+use maud::{Html, html};
 use quire_client::TopicDescription;
 use quire_client::acl::{Operation, ResourceType};
 use quire_command::archive;
@@ -81,7 +81,7 @@ pub async fn page(
 }
 
 /// Renders a value in human form, followed by the stored one if that differs.
-pub fn value_with_unit(key: &str, value: &str) -> Markup {
+pub fn value_with_unit(key: &str, value: &str) -> Html {
     html! {
         @match format_value(key, value) {
             Some(formatted) => { strong { (formatted) } " " code.muted { (value) } }
@@ -97,7 +97,7 @@ fn render_row(
     (key, value): (&str, &str),
     edited_key: Option<&str>,
     may_configure: bool,
-) -> Markup {
+) -> Html {
     let is_open = edited_key == Some(key);
     let note = setting_note(topic, key);
     let can_change = may_configure && !key.ends_with(REQUESTED);

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use quire_client::{Offset, PartitionIndex, Position};
 use quire_command::failure::Failure;
 use quire_command::flags::PartitionRange;
@@ -36,7 +36,7 @@ pub struct TrimTopic {
     log_starts: String,
 }
 
-pub fn render_panel(context: &Context, topic: &str) -> Markup {
+pub fn render_panel(context: &Context, topic: &str) -> Html {
     let fields = html! {
         input type="hidden" name="topic" value=(topic);
         p.muted {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::State;
-use maud::{Markup, html};
+use maud::{Html, html};
 use quire_client::{DeletedTopic, UndeletedTopic};
 use quire_command::access_preview;
 use quire_command::advice;
@@ -99,7 +99,7 @@ pub(super) async fn find_deleted(context: &Context, id: &str) -> Result<DeletedT
         .ok_or_else(|| Failure::failed("this deleted topic is no longer kept"))
 }
 
-fn render_row(context: &Context, topic: &DeletedTopic, is_name_taken: bool) -> Markup {
+fn render_row(context: &Context, topic: &DeletedTopic, is_name_taken: bool) -> Html {
     let left = Duration::from_millis(topic.expires_at.0.saturating_sub(time::now().0).max(0) as u64);
     let figure = |text: Option<String>| text.map_or_else(|| view::absent("unknown"), |text| html! { (text) });
     html! {
@@ -120,7 +120,7 @@ fn render_row(context: &Context, topic: &DeletedTopic, is_name_taken: bool) -> M
     }
 }
 
-fn render_renaming(context: &Context, topics: &[DeletedTopic]) -> Markup {
+fn render_renaming(context: &Context, topics: &[DeletedTopic]) -> Html {
     let choice = html! {
         select name="topic_id" {
             @for topic in topics.iter().rev() {
@@ -139,7 +139,7 @@ fn render_renaming(context: &Context, topics: &[DeletedTopic]) -> Markup {
     )
 }
 
-fn render_newcomer(context: &Context, topic: &UndeletedTopic) -> Markup {
+fn render_newcomer(context: &Context, topic: &UndeletedTopic) -> Html {
     let Some(newcomer) = &topic.set_aside else { return html! {} };
     let command =
         CommandLine::new(&context.options.choice, "replay").argument(newcomer).option("--into", &topic.name);

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 
 use axum::extract::State;
-use maud::{Markup, html};
+use maud::{Html, html};
 use quire_base::tasks::join_all;
 use quire_client::acl::{Operation, ResourceType};
 use quire_client::{PartitionIndex, TransactionDescription, TransactionFilter, TransactionState};
@@ -43,7 +43,7 @@ pub struct IdQuery {
 }
 
 /// Renders the open transactions, oldest first.
-pub async fn render(context: Arc<Context>, query: Query) -> Result<Markup, Failure> {
+pub async fn render(context: Arc<Context>, query: Query) -> Result<Html, Failure> {
     let mut listed =
         list_transactions(&context.client, &TransactionFilter::default().states(OPEN_STATES)).await?;
     listed.transactions.sort_by_key(|transaction| Reverse(transaction.age));
@@ -103,11 +103,11 @@ pub async fn describe(context: &Context, id: &str) -> Result<TransactionDescript
     context.client.admin().describe_transaction(id).await.map_err(|error| id_failure("describe", id, error))
 }
 
-pub fn link(id: &str) -> Markup {
+pub fn link(id: &str) -> Html {
     html! { a href=(address::with_query(PATH, &[("id", id)])) { (view::name(id)) } }
 }
 
-pub fn render_participants(partitions: &[(String, PartitionIndex)], groups: &[String]) -> Markup {
+pub fn render_participants(partitions: &[(String, PartitionIndex)], groups: &[String]) -> Html {
     html! {
         ul.steps {
             @for of_topic in partitions.chunk_by(|a, b| a.0 == b.0) {
@@ -123,7 +123,7 @@ pub fn render_participants(partitions: &[(String, PartitionIndex)], groups: &[St
     }
 }
 
-async fn render_row(context: &Context, transaction: &TransactionDescription) -> Markup {
+async fn render_row(context: &Context, transaction: &TransactionDescription) -> Html {
     let abort = abort_button(context, transaction).await;
     let is_overdue = transaction.age > Some(transaction.timeout);
     html! {
@@ -142,7 +142,7 @@ async fn render_row(context: &Context, transaction: &TransactionDescription) -> 
 }
 
 /// A transaction whose outcome is decided cannot be aborted.
-async fn abort_button(context: &Context, transaction: &TransactionDescription) -> Markup {
+async fn abort_button(context: &Context, transaction: &TransactionDescription) -> Html {
     let id = &transaction.transactional_id;
     let is_offered = transaction.state == TransactionState::Ongoing
         && may_change(context, Operation::Write, ResourceType::TransactionalId, id).await;

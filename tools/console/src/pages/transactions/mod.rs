@@ -11,7 +11,7 @@ use axum::extract::State;
 use axum::response::Response;
 use axum::routing::get;
 use futures_util::stream;
-use maud::{Markup, html};
+use maud::{Html, html};
 use quire_command::failure::Failure;
 use serde::{Deserialize, Serialize};
 
@@ -79,7 +79,7 @@ async fn events(State(context): State<Arc<Context>>, Params(query): Params<Query
     live::respond(&context, stream::select(partitions, ids))
 }
 
-async fn update(name: &'static str, render: impl Future<Output = Result<Markup, Failure>>) -> Update {
+async fn update(name: &'static str, render: impl Future<Output = Result<Html, Failure>>) -> Update {
     let content = deadline::within(REFRESH_TIMEOUT, render).await.and_then(|content| content);
     Update::new(name, content.unwrap_or_else(|failure| html! { .padded { (view::failure(&failure)) } }))
 }

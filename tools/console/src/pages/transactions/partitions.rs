@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
-use maud::{Markup, html};
+use maud::{Html, html};
 use quire_client::{Client, Position};
 use quire_command::failure::Failure;
 use quire_command::group::explain::TRANSACTION_AGE_MIN;
@@ -56,7 +56,7 @@ struct Survey {
 }
 
 /// Renders the hanging transactions, and then the others, oldest first.
-pub async fn render(context: Arc<Context>, query: Query) -> Result<Markup, Failure> {
+pub async fn render(context: Arc<Context>, query: Query) -> Result<Html, Failure> {
     let Survey { mut blocked, unchecked_topics, failure } = match &query.topic {
         Some(topic) => {
             Survey { blocked: check_topic(&context.client, topic.clone()).await?, ..Survey::default() }
@@ -119,7 +119,7 @@ async fn check_topic(client: &Client, topic: String) -> Result<Vec<Blocked>, Fai
     Ok(blocked.collect())
 }
 
-fn render_row(context: &Context, blocked: &Blocked, traffic: Option<&Traffic>, may_abort: bool) -> Markup {
+fn render_row(context: &Context, blocked: &Blocked, traffic: Option<&Traffic>, may_abort: bool) -> Html {
     let Blocked { topic, checked: Checked { open, transactional_id, is_hanging }, held_back } = blocked;
     let (state, action) = match is_hanging {
         Some(true) => (view::badge(Tone::Bad, "hanging"), Some("Abort here")),
@@ -142,7 +142,7 @@ fn render_row(context: &Context, blocked: &Blocked, traffic: Option<&Traffic>, m
     }
 }
 
-fn render_groups(traffic: &Traffic, blocked: &Blocked) -> Markup {
+fn render_groups(traffic: &Traffic, blocked: &Blocked) -> Html {
     let waiting = traffic
         .groups
         .iter()

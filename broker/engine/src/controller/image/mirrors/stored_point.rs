@@ -69,7 +69,7 @@ impl TopicMirror {
     /// Returns the offset from which a forced promotion may drop or abort a partition's records, if its log has transactions.
     pub fn stable_limit(&self, index: PartitionIndex) -> Option<Offset> {
         let point = self.point.as_ref().filter(|_| self.state != MirrorState::Writable)?;
-        Some(point.partition(index).stable_end).filter(|_| !mutant::is_on(Mutant::ReadersStopAtPoint))
+        (!mutant::is_on(Mutant::ReadersStopAtPoint)).then_some(point.partition(index).stable_end)
     }
 
     /// Returns the copied offsets of a partition that the promotion has dropped.

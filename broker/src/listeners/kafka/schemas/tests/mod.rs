@@ -10,7 +10,7 @@ use quire_kafka::schema::{SchemaError, check};
 use quire_kafka::testing::generator::{corrupt_bytes, random_message};
 
 use super::super::api::{APIS, Api};
-use super::super::{offset_codec, offset_commit, produce, share};
+use super::super::{offset_commit, produce};
 
 fn check_body(api: &Api, version: i16, body: &[u8]) -> Result<BytesMut, SchemaError> {
     check(api.schema, version, body.into())
@@ -97,19 +97,8 @@ fn round_trip_for(api: &Api) -> RoundTrip {
 
 /// Returns whether our own decoder accepts a request; `None` for the versions that `kafka-protocol` decodes.
 fn decodes_by_hand(api: &Api, version: i16, body: &[u8]) -> Option<bool> {
-    let body = Bytes::copy_from_slice(body);
-    match (api.name, version) {
-        ("OffsetCommit", 1) => Some(offset_commit::decode_v1(body).is_some()),
-        ("OffsetCommit", 10) => Some(offset_codec::decode_commit(body).is_some()),
-        ("OffsetFetch", 10) => Some(offset_codec::decode_fetch(body).is_some()),
-        ("TxnOffsetCommit", 6) => Some(offset_codec::decode_txn_commit(body).is_some()),
-        ("DescribeShareGroupOffsets", 1) => Some(share::codec::decode_describe_offsets(body).is_some()),
-        ("ShareFetch", _) => Some(share::codec::decode_fetch(&Default::default(), body, version).is_some()),
-        ("ShareAcknowledge", _) => {
-            Some(share::codec::decode_acknowledge(&Default::default(), body, version).is_some())
-        }
-        _ => None,
-    }
+    ((api.name, version) == ("OffsetCommit", 1))
+        .then(|| offset_commit::decode_v1(Bytes::copy_from_slice(body)).is_some())
 }
 
 fn random_request(api: &Api, version: i16, random: &mut SplitMix64) -> Vec<u8> {

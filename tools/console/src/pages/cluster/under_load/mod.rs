@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use maud::{Render, html};
+use maud::{ToHtml, html};
 use quire_client::{BrokerId, Client, NewTopic, PartitionIndex, Position, Producer, Record};
 use quire_command::choice::ClusterChoice;
 use quire_command::failure::Failure;
@@ -143,7 +143,7 @@ impl Run {
         let mut tally = tally.send_replace(Tally::default());
         tally.leaders = self.leaders().await;
         let verdict = tally.verify(&read);
-        self.job.show_details(tally.render());
+        self.job.show_details(tally.to_html());
         Ok(format!("{} {broker}", verdict?))
     }
 
@@ -184,7 +184,7 @@ impl Run {
     async fn show(&self, tally: &watch::Sender<Tally>) {
         let leaders = self.leaders().await;
         tally.send_modify(|tally| tally.leaders = leaders);
-        self.job.show_details(tally.borrow().render());
+        self.job.show_details(tally.borrow().to_html());
     }
 
     /// Returns the leader of each partition, or nothing if the cluster does not respond.

@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 use std::time::Duration;
 
-use maud::{Markup, Render, html};
+use maud::{Output, ToHtml, html};
 use quire_client::{BrokerId, Offset, PartitionIndex};
 use quire_command::advice;
 use quire_command::failure::Failure;
@@ -58,8 +58,8 @@ impl Tally {
     }
 }
 
-impl Render for Tally {
-    fn render(&self) -> Markup {
+impl ToHtml for Tally {
+    fn append_html_to(&self, output: &mut Output) {
         let acknowledged = self.acknowledged.len() as u64;
         let once_read = |count: Option<u64>| count.map_or("–".to_owned(), thousands);
         let name = |leader: Option<BrokerId>| leader.map_or("none".to_owned(), |id| format!("broker {id}"));
@@ -76,7 +76,7 @@ impl Render for Tally {
                 }
             }
         };
-        html! {
+        output.push(html! {
             dl.stats {
                 (view::stat("Sent", thousands(self.sent)))
                 (view::stat("Acknowledged", thousands(acknowledged)))
@@ -85,7 +85,7 @@ impl Render for Tally {
                 (view::stat("Longest wait", time::format_elapsed(self.longest_wait)))
             }
             (view::panel("Leaders", view::table("Leaders", &COLUMNS, rows)))
-        }
+        });
     }
 }
 
