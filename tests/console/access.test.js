@@ -82,6 +82,35 @@ test("a lost connection is said, and ends when the other side responds again", a
   }
 });
 
+test("a form reports a browser that is signed out, and a console that has stopped", async (t) => {
+  const cluster = await Cluster.start(t);
+  const { link, process: server } = await cluster.console();
+  const page = await signIn(t, link);
+  await page.goto("/new-topic");
+  await page.getByLabel("Name", { exact: true }).fill("orders");
+
+  await page.context().clearCookies();
+  await page.getByRole("button", { name: "Preview" }).click();
+  await page.getByRole("dialog").getByText("no longer signed in").waitFor();
+  await page.keyboard.press("Escape");
+
+  server.kill("SIGKILL");
+  await once(server, "exit");
+  await page.getByRole("button", { name: "Preview" }).click();
+  await page.getByRole("dialog").getByText("The console did not respond").waitFor();
+});
+
+test("an update keeps the keyboard focus", async (t) => {
+  const cluster = await Cluster.start(t);
+  await cluster.quire("topic", "create", "orders");
+  const page = await signIn(t, cluster.dev.console);
+  await page.goto("/topics");
+  await page.getByRole("link", { name: "orders" }).focus();
+  await cluster.quire("topic", "create", "refunds");
+  await page.getByRole("link", { name: "refunds" }).waitFor();
+  assert.equal(await page.locator(":focus").innerText(), "orders");
+});
+
 test("a tab that was hidden shows its health only after the next update", async (t) => {
   const cluster = await Cluster.start(t);
   const page = await signIn(t, cluster.dev.console);

@@ -52,7 +52,7 @@ test("the page of a group", async (t) => {
 
     await produce(2, 50);
     await page.locator(".stats").getByText("3,050 records").waitFor();
-    const chart = JSON.parse((await page.locator("[sse-swap=lag-records]").textContent()) ?? "");
+    const chart = JSON.parse((await page.locator("[data-region=lag-records]").textContent()) ?? "");
     assert.ok(chart.times[chart.series[0].values.indexOf(3000)] < opened, "the chart starts with the samples of the list");
     await inspect(page, "group");
     await page.getByText("Sort by lag").click();

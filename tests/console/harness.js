@@ -187,7 +187,8 @@ export async function inspect(page, name) {
   const outsideSession = await page.evaluate(() => {
     const root = document.documentElement.dataset.root ?? "/";
     const attributes = [...document.querySelectorAll("body *")].flatMap((element) => [...element.attributes]);
-    const paths = attributes.filter(({ name, value }) => /^(href|.*action|hx-|sse-|data-(address|undo))/.test(name) && value[0] === "/");
+    const addressName = /^(href|.*action|hx-|data-(address|events|hx-|undo))/;
+    const paths = attributes.filter(({ name, value }) => addressName.test(name) && value[0] === "/");
     return paths.map(({ value }) => value).filter((path) => !path.startsWith(root));
   });
   assert.deepEqual(outsideSession, [], `${name} has addresses to which the browser sends no cookie`);

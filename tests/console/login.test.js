@@ -102,6 +102,17 @@ test("a team shares one console", { timeout: 120_000 }, async (t) => {
     assert.deepEqual(new Set(logins.map((it) => `${it.principal} ${it.result}`)), new Set(["operator ok", "null refused", "reader ok"]));
   });
 
+  await t.test("a form that is sent without a session leads to the sign-in", async () => {
+    await page.goto("/new-topic");
+    await page.getByLabel("Name", { exact: true }).fill("returns");
+    // A stream that opens without the cookie would lead to the sign-in too.
+    await page.getByText("Live", { exact: true }).waitFor();
+    await page.context().clearCookies();
+    await page.keyboard.press("Enter");
+    assert.equal(await submit(page, "operator"), 303);
+    assert.equal(plain(page.url()), `${link}new-topic`);
+  });
+
   await t.test("another site can neither sign in nor sign out", async () => {
     const form = `<form method="post"><input name="user" value="reader"><input name="password" value="${PASSWORD}">
       <button formaction="${link}login">login</button><button formaction="${page.url().match(/.*?\/s\/.*?\//)}logout">logout</button></form>`;

@@ -100,7 +100,7 @@ test("the records of a topic", async (t) => {
     await page.goto("/topics/orders?text=tea&header=region%3Dus");
     const whole = await rowsOfAllPages();
     const firstRows = await page.evaluate(() => new Promise((done) => {
-      const source = new EventSource(`${document.body.getAttribute("sse-connect")}`);
+      const source = new EventSource(`${document.body.getAttribute("data-events")}`);
       source.addEventListener("rows", ({ data, lastEventId }) => {
         source.close();
         done(`event: rows\nid: ${lastEventId}\ndata: ${data}\n\n`);

@@ -197,7 +197,7 @@
   drawAll();
   matchMedia("(prefers-color-scheme: dark)").addEventListener("change", drawAll);
   printing.addEventListener("change", drawAll);
-  document.addEventListener("htmx:sseMessage", ({ target }) => {
+  document.addEventListener("htmx:after:settle", ({ target }) => {
     const chart = target instanceof Element && target.closest(".chart");
     if (chart) draw(chart, false);
   });

@@ -31,9 +31,8 @@
     Object.assign(notice, { textContent: message, className: `notice ${tone}`, hidden: false });
     if (undo) {
       const button = Object.assign(document.createElement("button"), { type: "button", textContent: "Undo" });
-      Object.assign(button.dataset, { hxPost: undo, hxTarget: "#dialog-body", hxSwap: "innerHTML" });
+      Object.assign(button.dataset, { hxPost: undo, hxTarget: "#dialog-body" });
       notice.append(button);
-      htmx.process(button);
     }
     document.getElementById("main")?.focus({ preventScroll: true });
   }
@@ -77,9 +76,14 @@
     else element.click();
   });
 
-  document.addEventListener("htmx:afterSwap", ({ target }) => target === dialogBody && showDialog());
+  // The button of a change has all its values in its address. htmx would add the fields of a form around the button.
+  document.addEventListener("htmx:config:request", ({ target, detail }) => {
+    if (target instanceof HTMLButtonElement && target.type === "button") detail.ctx.request.body = new FormData();
+  });
 
-  document.addEventListener("htmx:sendError", () => {
+  document.addEventListener("htmx:after:settle", ({ target }) => target === dialogBody && showDialog());
+
+  document.addEventListener("htmx:error", () => {
     const textContent = "The console did not respond. If you confirmed a change, check whether it was made.";
     dialogBody.replaceChildren(Object.assign(document.createElement("p"), { className: "notice bad", textContent }));
     showDialog();
@@ -91,8 +95,8 @@
   let beforeUpdate = { focus: undefined, scroll: [] };
 
   // An update replaces elements, which would lose the keyboard focus and the scroll position of tables.
-  document.addEventListener("htmx:sseBeforeMessage", ({ target }) => {
-    if (!(target instanceof Element)) return;
+  document.addEventListener("htmx:before:swap", ({ target }) => {
+    if (!(target instanceof HTMLElement && target.dataset.region)) return;
     const focused = document.activeElement;
     beforeUpdate = {
       focus: focused && target.contains(focused) ? identity(focused) : undefined,
@@ -100,8 +104,8 @@
     };
   });
 
-  document.addEventListener("htmx:sseMessage", ({ target }) => {
-    if (!(target instanceof HTMLElement)) return;
+  document.addEventListener("htmx:after:settle", ({ target }) => {
+    if (!(target instanceof HTMLElement && target.dataset.region)) return;
     target.closest(".health")?.classList.remove("stale");
     // An element with `data-rows-max` receives its new rows at the top.
     while (target.children.length > Number(target.dataset.rowsMax)) target.lastElementChild?.remove();
@@ -114,7 +118,7 @@
   // A hidden tab has no stream, so each statement of health is out of date until its next update.
   document.addEventListener("visibilitychange", () => {
     if (!document.hidden) return;
-    for (const region of document.querySelectorAll("[sse-swap]")) region.closest(".health")?.classList.add("stale");
+    for (const region of document.querySelectorAll("[data-region]")) region.closest(".health")?.classList.add("stale");
   });
 
   // A page that the browser restores from its cache would show old health.

@@ -5,8 +5,8 @@
   /** Browsers limit how often a page may replace its address. */
   const ADDRESS_INTERVAL_MS = 500;
 
-  document.addEventListener("htmx:afterSwap", () => {
-    const link = document.querySelector("a[data-follow]");
+  document.addEventListener("htmx:after:settle", ({ target }) => {
+    const link = target instanceof Element && target.querySelector("a[data-follow]");
     if (link instanceof HTMLAnchorElement) location.replace(link.href);
   });
 
@@ -16,10 +16,10 @@
   const windowFields = ["from", "length"].map((name) => /** @type {HTMLInputElement} */ (windowForm.elements.namedItem(name)));
 
   // A copy and a playback use the window that is typed, also if it has not been submitted.
-  document.addEventListener("htmx:configRequest", (event) => {
+  document.addEventListener("htmx:config:request", (event) => {
     if (!(event.target instanceof Element) || !event.target.matches("main form.change")) return;
-    const { parameters } = /** @type {CustomEvent<{ parameters: Record<string, string> }>} */ (event).detail;
-    for (const { name, value } of windowFields) parameters[name] = value;
+    const body = /** @type {FormData} */ (event.detail.ctx.request.body);
+    for (const { name, value } of windowFields) body.set(name, value);
   });
   form.addEventListener("click", (event) => {
     const isEdited = windowFields.some((input) => input.value !== input.defaultValue);

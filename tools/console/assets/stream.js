@@ -1,7 +1,9 @@
-// The page's stream of server-sent events.
+// The page's stream of server-sent events. The attribute `data-events` of the body holds its address. htmx swaps each event into the
+// element whose `data-region` is the event's name, as that element's `hx-swap` says.
 //
 // An EventSource cannot pause, and it does not notice a server that has stopped sending. This wrapper does both. It also closes the
 // stream while the tab is hidden: the console then has no work, and browsers allow only six connections to one host.
+// htmx's extension hx-sse cannot replace this wrapper: it does not notice silence either, nor retry a first connection that fails.
 //
 // The attribute `data-stream` of the body holds the state. A button with `data-pause` toggles between paused and live, and one with
 // `data-step` opens the stream with the parameter `step=true`, for which the server sends one item and ends.
@@ -16,24 +18,20 @@
   const SILENCE_MS_MAX = 7000;
   const RETRY_MS = 1500;
   const LABELS = { connecting: "", live: "Live", paused: "Paused", ended: "Connected", lost: "Disconnected" };
+  const UPDATES = document.body.dataset.events ?? "";
   const CONNECTION_ONLY = `${document.documentElement.dataset.root}connection`;
   const QUERY = new URLSearchParams(location.search);
 
   class PausableSource {
     /** @type {EventSource | null} */
     #source = null;
-    /** @type {[string, EventListener][]} */
-    #listeners = [];
     #cursor = QUERY.get("cursor") ?? /** @type {string | undefined} */ (history.state?.tailStart) ?? "";
     #timer = 0;
-    #address;
     /** @type {Purpose} */
     #purpose = "updates";
     #isLost = false;
 
-    /** @param {string} address */
-    constructor(address) {
-      this.#address = address;
+    start() {
       document.addEventListener("visibilitychange", () => this.#followVisibility());
       window.addEventListener("pagehide", () => this.close());
       document.addEventListener("click", (event) => this.#onClick(event));
@@ -44,17 +42,6 @@
 
     get state() {
       return /** @type {State} */ (document.body.dataset.stream);
-    }
-
-    /** @param {string} name @param {EventListener} listener */
-    addEventListener(name, listener) {
-      this.#listeners.push([name, listener]);
-      if (this.#source) this.#listen(this.#source, name, listener);
-    }
-
-    /** @param {string} _name @param {EventListener} listener */
-    removeEventListener(_name, listener) {
-      this.#listeners = this.#listeners.filter(([, other]) => other !== listener);
     }
 
     close() {
@@ -97,7 +84,7 @@
     #open(purpose) {
       this.close();
       this.#purpose = purpose;
-      const address = new URL(purpose === "connection" ? CONNECTION_ONLY : this.#address, location.href);
+      const address = new URL(purpose === "connection" ? CONNECTION_ONLY : UPDATES, location.href);
       if (this.#cursor) address.searchParams.set("cursor", this.#cursor);
       if (purpose === "step") address.searchParams.set("step", "true");
       const source = (this.#source = new EventSource(address));
@@ -118,20 +105,20 @@
       source.addEventListener("error", onLost);
       source.addEventListener("connection", onAlive);
       source.addEventListener("end", () => this.#stop(purpose === "step" ? "paused" : "ended"));
-      for (const [name, listener] of this.#listeners) this.#listen(source, name, listener);
+      for (const region of document.querySelectorAll("[data-region]")) {
+        source.addEventListener(region.getAttribute("data-region") ?? "", (event) => this.#update(region, event));
+      }
     }
 
-    /** @param {EventSource} source @param {string} name @param {EventListener} listener */
-    #listen(source, name, listener) {
-      source.addEventListener(name, (event) => {
-        if (event.lastEventId && event.lastEventId !== this.#cursor) {
-          // The history entry keeps the start of a tail, so that Back shows its records again.
-          if (!this.#cursor && QUERY.get("tail") === "true") history.replaceState({ tailStart: event.lastEventId }, "");
-          this.#cursor = event.lastEventId;
-          document.dispatchEvent(new CustomEvent("console:cursor", { detail: this.#cursor }));
-        }
-        listener(event);
-      });
+    /** @param {Element} region @param {MessageEvent<string>} event */
+    #update(region, { data, lastEventId }) {
+      if (lastEventId && lastEventId !== this.#cursor) {
+        // The history entry keeps the start of a tail, so that Back shows its records again.
+        if (!this.#cursor && QUERY.get("tail") === "true") history.replaceState({ tailStart: lastEventId }, "");
+        this.#cursor = lastEventId;
+        document.dispatchEvent(new CustomEvent("console:cursor", { detail: this.#cursor }));
+      }
+      void htmx.swap({ text: data, sourceElement: region, target: region, swap: region.getAttribute("hx-swap") ?? "innerHTML" });
     }
 
     /** @param {State} state */
@@ -158,5 +145,5 @@
     }
   }
 
-  Object.assign(htmx, { createEventSource: (/** @type {string} */ address) => new PausableSource(address) });
+  new PausableSource().start();
 })();

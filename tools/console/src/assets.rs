@@ -34,14 +34,14 @@ const ASSETS: &[Asset] = &[
     asset!("icon.svg", "image/svg+xml"),
     asset!("vendor/uplot-1.6.32/uPlot.min.css", CSS),
     asset!("console.css", CSS),
-    asset!("vendor/htmx-2.0.11/htmx.min.js", SCRIPT),
-    asset!("vendor/htmx-ext-sse-2.2.4/sse.min.js", SCRIPT),
     asset!("vendor/uplot-1.6.32/uPlot.iife.min.js", SCRIPT),
-    asset!("stream.js", SCRIPT),
     asset!("charts.js", SCRIPT),
     asset!("page.js", SCRIPT),
     asset!("replay.js", SCRIPT),
     asset!("session.js", SCRIPT),
+    // These two send requests without waiting for later scripts, so they follow the scripts that listen.
+    asset!("vendor/htmx-4.0.2/htmx.min.js", SCRIPT),
+    asset!("stream.js", SCRIPT),
 ];
 
 /// A hash of all assets. It is part of their addresses, so browsers may cache them forever.

@@ -99,7 +99,7 @@ pub fn routes<C: Change>() -> Routes {
 pub fn form<C: Change>(context: &Context, fields: Markup) -> Markup {
     html! {
         @if context.allows_changes() {
-            form.change hx-post=(C::PATH) hx-target="#dialog-body" hx-swap="innerHTML" hx-disinherit="*" { (fields) }
+            form.change hx-post=(C::PATH) hx-target="#dialog-body" hx-sync="queue last" { (fields) }
         }
     }
 }
@@ -108,8 +108,7 @@ pub fn form<C: Change>(context: &Context, fields: Markup) -> Markup {
 pub fn button<C: Change>(context: &Context, change: &C, label: impl Render) -> Markup {
     html! {
         @if context.allows_changes() {
-            button type="button" hx-post={ (C::PATH) "?" (encode(change)) } hx-params="none" hx-target="#dialog-body"
-                hx-swap="innerHTML" { (label) }
+            button type="button" hx-post={ (C::PATH) "?" (encode(change)) } hx-target="#dialog-body" { (label) }
         }
     }
 }
@@ -123,6 +122,14 @@ async fn preview<C: Change>(
     let Preview { title, effect, command, confirmation } =
         deadline::within(C::PREVIEW_TIMEOUT, change.preview(&context)).await??;
     let form = encode_for_confirmation(&change)?;
+    // The button has `hx-post`, because htmx reads that element's property `form`.
+    // On the form itself, the property would be the hidden field of the same name.
+    let confirm = |class: &str, label: &str, has_focus: bool| {
+        html! {
+            button class=(class) autofocus[has_focus] hx-post={ (C::PATH) "/confirm" } hx-target="#dialog-body"
+                hx-disable="#dialog button" { (label) }
+        }
+    };
     Ok(Fragment(html! {
         h2 #dialog-title { (view::text(&title)) }
         .effect { (effect) }
@@ -130,11 +137,15 @@ async fn preview<C: Change>(
             p.label { "The same on the command line" }
             (command)
         }
-        form.actions hx-post={ (C::PATH) "/confirm" } hx-target="#dialog-body" hx-disabled-elt="#dialog button" {
+        form.actions {
             input type="hidden" name="form" value=(form);
             @match confirmation {
-                Confirmation::Normal(label) => { button type="button" data-close { "Cancel" } button.primary autofocus { (label) } }
-                Confirmation::Destructive(label) => { button type="button" data-close autofocus { "Cancel" } button.danger { (label) } }
+                Confirmation::Normal(label) => {
+                    button type="button" data-close { "Cancel" } (confirm("primary", label, true))
+                }
+                Confirmation::Destructive(label) => {
+                    button type="button" data-close autofocus { "Cancel" } (confirm("danger", label, false))
+                }
                 Confirmation::NothingToDo => button type="button" data-close autofocus { "Close" },
             }
         }

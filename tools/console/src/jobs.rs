@@ -173,9 +173,9 @@ async fn page(State(context): State<Arc<Context>>, Path(id): Path<String>) -> Re
     let job = context.jobs.find(&id)?;
     let [(_, progress), (_, controls), (_, details)] = job.updates();
     let body = html! {
-        (view::heading(view::text(&job.title), html! { div sse-swap="controls" { (controls) } }))
-        section.panel.padded sse-swap="progress" { (progress) }
-        .stack sse-swap="details" { (details) }
+        (view::heading(view::text(&job.title), html! { div data-region="controls" { (controls) } }))
+        section.panel.padded data-region="progress" { (progress) }
+        .stack data-region="details" { (details) }
         p.muted { "A job continues when this tab is closed. It ends when the console stops." }
     };
     Ok(Page::new(job.section, &job.title, body).with_stream(format!("{}/events", job.address())))

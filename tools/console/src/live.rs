@@ -23,7 +23,7 @@ pub const CONNECTION_ONLY: &str = "/connection";
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 const CHECK_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// New content for the elements with the attribute `sse-swap=NAME`.
+/// New content for the element with the attribute `data-region=NAME`. The element must be in the page from the start.
 pub struct Update {
     name: &'static str,
     html: String,

@@ -70,7 +70,7 @@ impl<R> List<R> {
                 @if let Some(sort) = &params.sort { input type="hidden" name="sort" value=(sort); }
                 button { "Filter" }
             }
-            section.panel { .health.list sse-swap="list" { (self.render(&reading, params)) } }
+            section.panel { .health.list data-region="list" { (self.render(&reading, params)) } }
         };
         Ok(Page::new(self.section, self.title, body).with_stream(with_query(self.stream, params)))
     }

@@ -124,7 +124,7 @@ impl Chart {
     pub fn panel(&self, title: &str) -> Markup {
         super::panel(
             title,
-            html! { .chart.health { .plot role="img" aria-label=(title) {} .data hidden sse-swap=(self.name) { (self.json()) } } },
+            html! { .chart.health { .plot role="img" aria-label=(title) {} .data hidden data-region=(self.name) { (self.json()) } } },
         )
     }
 

@@ -8,11 +8,11 @@ use super::{Page, Tone, badge, is_invisible, text};
 use crate::assets;
 use crate::context::{Context, SignIn};
 
-/// The content policy forbids inline styles and `eval`. htmx must swap error responses too, and must not store pages.
-const HTMX_CONFIG: &str = concat!(
-    r#"{"allowEval":false,"allowScriptTags":false,"includeIndicatorStyles":false,"historyEnabled":false,"#,
-    r#""attributesToSettle":[],"defaultSettleDelay":0,"responseHandling":[{"code":"...","swap":true}]}"#
-);
+/// The settings that differ from htmx's defaults:
+/// - No history, because htmx would overwrite the state that `stream.js` keeps there.
+/// - No timeout, because a confirmed change continues after the browser has stopped waiting.
+/// - No settling, because it copies `style` attributes, which the content policy forbids.
+const HTMX_CONFIG: &str = "history:false defaultTimeout:0 defaultSettleDelay:0";
 
 /// An entry of the navigation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -38,11 +38,11 @@ pub fn layout(context: &Context, page: &Page) -> Markup {
         @for address in assets::addresses(".js") { script defer src=(address) {} }
     };
     let body = html! {
-        body hx-ext="sse" sse-connect=(page.stream) data-stream=(if page.is_paused { "paused" } else { "connecting" }) {
+        body data-events=(page.stream) data-stream=(if page.is_paused { "paused" } else { "connecting" }) {
             a.skip href="#main" { "Skip to content" }
             (render_header(context, page.section))
             .banners role="alert" {
-                #cluster-lost sse-swap="connection" {}
+                #cluster-lost data-region="connection" {}
                 #console-lost {}
             }
             main #main tabindex="-1" {

@@ -59,9 +59,9 @@ async fn page(State(context): State<Arc<Context>>) -> Page {
     let state = first.await.unwrap_or_else(|_| waiting());
     let body = html! {
         (header("Brokers"))
-        .stack.health sse-swap="brokers" { (state) }
+        .stack.health data-region="brokers" { (state) }
         p.notice.when-lost { "The state of the brokers is unknown while the connection is lost." }
-        .stack.health sse-swap="moves" {}
+        .stack.health data-region="moves" {}
         (rebalance::render_form(&context))
     };
     Page::new(Section::Cluster, "Cluster", body).with_stream("/cluster/events".to_owned())

@@ -41,7 +41,7 @@ pub async fn page(
     };
     let body = html! {
         (super::header("Quotas"))
-        .stack.health sse-swap="quotas" { (super::waiting()) }
+        .stack.health data-region="quotas" { (super::waiting()) }
         p.notice.when-lost { "The use of quotas is unknown while the connection is lost." }
         (view::panel("Change quotas", commands))
     };

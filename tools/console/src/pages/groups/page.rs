@@ -86,23 +86,23 @@ pub async fn page(
     let (may_reset, may_delete) = tokio::join!(may(Operation::Read), may(Operation::Delete));
     let delete = change::button(&context, &DeleteGroup { name: query.name.clone() }, "Delete group");
     let actions = html! {
-        @if may_reset { div sse-swap="pause" { (regions.pause_button) } }
+        @if may_reset { div data-region="pause" { (regions.pause_button) } }
         @if may_delete { (delete) }
     };
     let body = html! {
         (view::heading(view::name(&query.name), actions))
-        .group-facts.health sse-swap="facts" { (regions.facts) }
-        .stack.health sse-swap="figures" { (regions.figures) }
-        (view::panel("Explain", html! { .health sse-swap="findings" { (regions.findings) } }))
+        .group-facts.health data-region="facts" { (regions.facts) }
+        .stack.health data-region="figures" { (regions.figures) }
+        (view::panel("Explain", html! { .health data-region="findings" { (regions.findings) } }))
         .columns { (lag_records.panel("Lag in records")) (lag_time.panel("Lag in time")) }
-        #members { (view::panel("Members", html! { .health sse-swap="members" { (regions.members) } })) }
+        #members { (view::panel("Members", html! { .health data-region="members" { (regions.members) } })) }
         @if may_reset { (reset::render_panel(&context, &query.name, regions.topics)) }
         section.panel #partitions {
             header.heading {
                 h2 { "Partitions" }
                 a href={ (Query { sort: other_sort, page: None, ..query.clone() }.address()) "#partitions" } { (other_sort_label) }
             }
-            .health sse-swap="partitions" { (regions.partitions) }
+            .health data-region="partitions" { (regions.partitions) }
         }
     };
     Ok(Page::new(Section::Groups, &query.name, body).with_stream(address::with_query(STREAM_PATH, &query)))

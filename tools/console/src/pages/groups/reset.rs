@@ -93,7 +93,7 @@ pub fn render_panel(context: &Context, name: &str, topics: Markup) -> Markup {
             label.check { input type="checkbox" name="live" value="true"; (LIVE_LABEL) }
             button { "Dry run" }
         }
-        datalist #group-topics sse-swap="topics" { (topics) }
+        datalist #group-topics data-region="topics" { (topics) }
     };
     html! {
         @if context.allows_changes() {

@@ -67,16 +67,16 @@ async fn page(State(context): State<Arc<Context>>) -> Page {
     let charts = readings.traffic.value().map_or(&no_charts, |traffic| &traffic.charts);
     let body = html! {
         h1.when-lost { "The state of the cluster is unknown" }
-        .now-sentence.health sse-swap="sentence" { (sentence) }
-        .health sse-swap="figures" { (figures) }
+        .now-sentence.health data-region="sentence" { (sentence) }
+        .health data-region="figures" { (figures) }
         .now {
             .now-side.stack {
-                (view::panel("Needs attention", html! { .health sse-swap="attention" { (attention) } }))
-                (view::panel("Disks", html! { .health sse-swap="disks" { (disks) } }))
+                (view::panel("Needs attention", html! { .health data-region="attention" { (attention) } }))
+                (view::panel("Disks", html! { .health data-region="disks" { (disks) } }))
             }
             .stack {
-                .health sse-swap="offer" { (offer) }
-                .health.stack sse-swap="mirrors" { (mirrors) }
+                .health data-region="offer" { (offer) }
+                .health.stack data-region="mirrors" { (mirrors) }
                 .now-charts {
                     (charts.written.panel("Records written per second"))
                     (charts.committed.panel("Records committed per second"))

@@ -173,7 +173,7 @@ fn render_results(name: &str, query: &Query, held: &HeldBack) -> Markup {
     html! {
         section.panel.records {
             .record-status {
-                #status sse-swap="status" { p { "Reading…" } (held.notice(name, &query.uncommitted_address(name))) }
+                #status data-region="status" { p { "Reading…" } (held.notice(name, &query.uncommitted_address(name))) }
                 span.when-paused { (view::badge(view::Tone::Warning, if query.is_tail() { "Paused" } else { "Cancelled" })) }
                 @if query.is_tail() || query.is_search() {
                     button type="button" data-pause data-key="p" { span.when-running { (stop) } span.when-paused { (resume) } }
@@ -182,10 +182,10 @@ fn render_results(name: &str, query: &Query, held: &HeldBack) -> Markup {
             .scroll tabindex="0" role="group" aria-label="Records" {
                 table {
                     thead { tr { @for (title, class) in COLUMNS { th scope="col" class=(class) { (title) } } } }
-                    tbody sse-swap="rows" hx-swap=(swap) data-rows-max=[rows_max] {}
+                    tbody data-region="rows" hx-swap=(swap) data-rows-max=[rows_max] {}
                 }
             }
-            div sse-swap="pager" {}
+            div data-region="pager" {}
             @if !query.is_tail() {
                 // With the attribute `download`, the browser would hide the page that explains a refusal.
                 .pager {

@@ -188,18 +188,18 @@ fn render_player(context: &Context, selection: &Selection, cursor: Cursor) -> Ma
             }
             .timeline {
                 div hx-get=(address("/replay/histogram")) hx-trigger="load" {}
-                .playhead sse-swap="playhead" { (player::playhead(window, clock)) }
+                .playhead data-region="playhead" { (player::playhead(window, clock)) }
                 .axis { (view::timestamp(window.from)) (view::timestamp(window.until)) }
             }
-            dl.stats sse-swap="figures" { (player::figures(window, cursor, clock, None)) }
+            dl.stats data-region="figures" { (player::figures(window, cursor, clock, None)) }
         }
-        .stack sse-swap="notices" {}
-        div sse-swap="problem" {}
+        .stack data-region="notices" {}
+        div data-region="problem" {}
         section.panel {
             .scroll.played tabindex="0" role="group" aria-label="Played records, newest first" {
                 table {
                     thead { tr { @for (title, class) in COLUMNS { th scope="col" class=(class) { (title) } } } }
-                    tbody sse-swap="rows" hx-swap="afterbegin" data-rows-max=(ROWS_MAX) {
+                    tbody data-region="rows" hx-swap="afterbegin" data-rows-max=(ROWS_MAX) {
                         @if cursor != Cursor::before(window.from) {
                             tr hx-get=(selection.address("/replay/played", Some(cursor))) hx-trigger="load" hx-swap="outerHTML" {}
                         }

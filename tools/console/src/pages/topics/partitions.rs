@@ -65,7 +65,7 @@ async fn page(
     let topic = lookup::describe(&context, &name).await?;
     let body = html! {
         (header(&context, &name, "Partitions").await)
-        .stack sse-swap="partitions" { (Overview { topic: &topic, query, has_logs: false }.render()) }
+        .stack data-region="partitions" { (Overview { topic: &topic, query, has_logs: false }.render()) }
     };
     let stream = address::with_query(&format!("{}/partitions/events", address::topic(&name)), &query);
     Ok(Page::new(Section::Topics, &format!("Partitions of {name}"), body).with_stream(stream))

@@ -48,7 +48,7 @@ pub fn routes() -> Routes {
 
 async fn page(State(context): State<Arc<Context>>, Params(mut query): Params<Query>) -> Page {
     query.topic = query.topic.map(|topic| topic.trim().to_owned()).filter(|topic| !topic.is_empty());
-    let region = |name: &str| html! { .health.cards sse-swap=(name) { (view::empty_state("Waiting for the cluster…")) } };
+    let region = |name: &str| html! { .health.cards data-region=(name) { (view::empty_state("Waiting for the cluster…")) } };
     let command = CommandLine::new(&context.options.choice, "transaction list")
         .optional("--topic", query.topic.as_ref());
     let body = html! {
