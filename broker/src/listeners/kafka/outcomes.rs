@@ -76,7 +76,6 @@ error_codes! {
     DeleteGroupsResponse [results];
     DeleteRecordsResponse [topics partitions];
     DeleteShareGroupOffsetsResponse [] [responses];
-    DescribeShareGroupOffsetsResponse [groups] [groups topics partitions];
     DeleteTopicsResponse [responses];
     DescribeAclsResponse [];
     DescribeClientQuotasResponse [];
@@ -86,6 +85,7 @@ error_codes! {
     DescribeLogDirsResponse [] [results];
     DescribeProducersResponse [topics partitions];
     DescribeQuorumResponse [] [topics partitions];
+    DescribeShareGroupOffsetsResponse [groups] [groups topics partitions];
     DescribeTopicPartitionsResponse [topics];
     DescribeTransactionsResponse [transaction_states];
     ElectLeadersResponse [] [replica_election_results partition_result];
