@@ -128,7 +128,7 @@ def older_jars(folder: Path) -> None:
 def compile_java(jars: Path, folder: Path, *patterns: str) -> None:
     """Warnings are errors, except those about the jars' own manifests and class files."""
     need("javac")
-    options = [*(f"-J{option}" for option in LIGHT_JVM), "-proc:none", "-Xlint:all,-path,-classfile", "-Werror"]
+    options = [*(f"-J{option}" for option in LIGHT_JVM), "--release=25", "-proc:none", "-Xlint:all,-path,-classfile", "-Werror"]
     build("javac", *options, "-cp", jars / "*", "-d", folder, *(path for pattern in patterns for path in HERE.glob(pattern)))
 
 
