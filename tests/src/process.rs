@@ -16,7 +16,9 @@ use rustix::process::{Pid, Signal, kill_process};
 /// If it is not there: the test was not run with the whole workspace.
 pub fn quire_binary() -> Result<PathBuf> {
     let test = std::env::current_exe()?;
-    let profile = test.ancestors().nth(2).context("a test runs from its build folder")?;
+    // Cargo keeps a lock file in the folder of the profile, wherever below it the tests are.
+    let profile = test.ancestors().find(|folder| folder.join(".cargo-lock").exists());
+    let profile = profile.context("a test runs from its build folder")?;
     let binary = profile.join(format!("quire{}", std::env::consts::EXE_SUFFIX));
     if !binary.exists() {
         bail!("{} is not built; run: cargo build", binary.display());

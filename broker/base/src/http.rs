@@ -151,8 +151,9 @@ pub async fn read_body(mut response: Response, bytes_max: usize) -> io::Result<V
 pub fn read_bearer_token(path: &Path) -> Result<HeaderValue, String> {
     let token =
         whole_file::read_secret(path).map_err(|error| format!("cannot use {}: {error}", path.display()))?;
-    HeaderValue::try_from(format!("Bearer {}", token.trim()))
-        .map_err(|_| format!("cannot use {}: it has control characters", path.display()))
+    HeaderValue::try_from(format!("Bearer {}", token.trim())).map_err(|_| {
+        format!("cannot use {}: it has control characters, or characters that are not ASCII", path.display())
+    })
 }
 
 /// Returns the innermost cause, because the outer errors say only that a request to some URL failed.

@@ -8,8 +8,8 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -21,6 +21,7 @@ use quire_host::clock::{Clock, Now};
 use quire_protocol::batch::{self, BatchBuilder, BatchHeader, Compression, Records, TimestampType};
 use quire_protocol::frame::{self, FrameHeader};
 use quire_protocol::rpc::raft as wire;
+use quire_protocol::sync::lock;
 use quire_protocol::{LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition, limits};
 use quire_storage::{
     AppendContext, AppendErrorKind, CloseError, JobOptions, Log, LogOptions, NewBatch, OpenError,
@@ -87,9 +88,15 @@ pub(super) enum WriteCallback {
 pub(super) struct JournalHandle {
     commands: mpsc::Sender<Command>,
     is_closing: Arc<AtomicBool>,
+    busy_since: Arc<Mutex<Option<Instant>>>,
 }
 
 impl JournalHandle {
+    /// Returns how long the current commands have waited for the disk, or zero if the journal is idle.
+    pub(super) fn busy_for(&self) -> Duration {
+        lock(&self.busy_since).map_or(Duration::ZERO, |since| since.elapsed())
+    }
+
     pub(super) async fn send(&self, command: Command) -> io::Result<()> {
         self.commands.send(command).await.map_err(|_| stopped_error())
     }
@@ -142,10 +149,15 @@ pub(super) fn open(
         frames: LiveRange::default(),
         failure: None,
         is_closing: Arc::default(),
+        busy_since: Arc::default(),
     };
     let contents = journal.replay().map_err(JournalError::Damaged)?;
     let (commands, inbox) = mpsc::channel(limits::METADATA_QUEUE_REQUESTS);
-    let handle = JournalHandle { commands, is_closing: Arc::clone(&journal.is_closing) };
+    let handle = JournalHandle {
+        commands,
+        is_closing: Arc::clone(&journal.is_closing),
+        busy_since: Arc::clone(&journal.busy_since),
+    };
     threads::spawn("metadata-log".to_owned(), move || journal.run(inbox)).map_err(JournalError::Thread)?;
     Ok((handle, contents))
 }
@@ -167,6 +179,8 @@ struct Journal {
     frames: LiveRange,
     failure: Option<String>,
     is_closing: Arc<AtomicBool>,
+    /// When the thread took the commands that it works on.
+    busy_since: Arc<Mutex<Option<Instant>>>,
 }
 
 /// Tracks where the live Raft entries start in the journal. Everything before can be deleted.
@@ -212,6 +226,7 @@ impl Journal {
     fn run(mut self, mut inbox: mpsc::Receiver<Command>) {
         self.log.run_jobs(JobOptions { sync: true });
         while let Some(first) = inbox.blocking_recv() {
+            *lock(&self.busy_since) = Some(Instant::now());
             let mut records = Vec::new();
             let mut waiting = Vec::new();
             let mut next = Some(first);
@@ -235,6 +250,7 @@ impl Journal {
             }
             self.write(records, waiting);
             self.checkpoint_and_trim();
+            *lock(&self.busy_since) = None;
         }
         // All handles were dropped without a close. The next start recovers, as after a crash.
     }

@@ -53,8 +53,16 @@ impl Node {
         let Some(body) = request.body else { return Err(RequestRejected("an empty request".to_owned())) };
         Ok(match body {
             Body::Append(request) => {
-                let response = self.append(convert::to_append(request)?).await?;
+                let request = convert::to_append(request)?;
+                let is_heartbeat = request.entries.is_empty();
+                self.record_leader(request.vote);
+                let response = self.raft.append_entries(request).await?;
                 self.record_leader_contact();
+
+                // openraft acknowledges a heartbeat without waiting for the disk. A node whose disk hangs must not count as alive forever.
+                if is_heartbeat && response.is_ok() && self.journal.busy_for() > self.timing.disk_wait_max() {
+                    return Err(RequestRejected("the disk of the metadata log hangs".to_owned()));
+                }
                 form::response::Body::Append(convert::from_append_response(&response))
             }
             Body::Vote(request) => {

@@ -140,7 +140,10 @@ pub mod tests {
     pub fn headers(lines: &str) -> HeaderMap {
         let header = |line: &str| {
             let (name, value) = line.split_once(": ").expect("a header");
-            (HeaderName::from_str(name).expect("a name"), HeaderValue::from_str(value).expect("a value"))
+            (
+                HeaderName::from_str(name).expect("a name"),
+                HeaderValue::from_bytes(value.as_bytes()).expect("a value"),
+            )
         };
         lines.lines().map(header).collect()
     }

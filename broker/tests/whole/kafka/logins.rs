@@ -43,7 +43,8 @@ pub(super) async fn start_with_sections(security: &str, sections: &str) -> Resul
         (free, free, None, dir.path().into());
     let broker = TestBroker { broker: Broker::from_config(config).await?, dir };
     for (name, is_new) in [("billing", true), ("admin", false)] {
-        let public_key = rcgen::KeyPair::generate()?.public_key_raw().to_vec();
+        let public_key =
+            rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?.public_key_raw().to_vec();
         send_admin_request(
             &broker,
             request::Body::CertifyUser(CertifyUserRequest { name: name.into(), public_key, is_new }),

@@ -6,7 +6,7 @@ use std::time::Duration;
 use quire_client::{
     Admin, DeletedTopic, Error, GroupReport, GroupState, PartitionIndex, TopicDescription, UndeletedTopic,
 };
-use quire_protocol::sent_letters::{POOL_TOPIC_SUFFIX, SentLetters};
+use quire_protocol::sent_letters::{POOL_TOPIC_SUFFIX, SentLetters, group_of};
 use quire_protocol::{CollectBTree, SET_ASIDE_INFIX, limits};
 use tokio::time::{Instant, sleep};
 
@@ -87,11 +87,17 @@ pub async fn move_sent_letters(
         return Vec::new();
     }
 
+    // Most topics have no letters, and a fetch of their offsets would create the cluster's offsets topic.
+    if !is_dead_letter_topic(topic, |_| true) && !old_name.ends_with(POOL_TOPIC_SUFFIX) {
+        let groups = admin.list_groups().await.unwrap_or_default().groups;
+        if groups.iter().all(|group| group.name != group_of(old_name)) {
+            return Vec::new();
+        }
+    }
+
     let outcome = match read_sent_letters(admin, old_name, renamed).await {
         Ok((_, sent)) if sent.is_empty() => Ok(()),
         Ok((renamed, sent)) => add_sent_letters(admin, &renamed, sent).await,
-        // Most topics have no letters, and a refusal does not say whether the group exists.
-        Err(_) if !is_dead_letter_topic(topic, |_| true) && !old_name.ends_with(POOL_TOPIC_SUFFIX) => Ok(()),
         Err(error) => Err(error),
     };
     Vec::from_iter(outcome.err().map(|error| {
