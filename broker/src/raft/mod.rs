@@ -133,7 +133,7 @@ pub struct Timing {
 }
 
 impl Timing {
-    /// Returns the timeouts for this maximum round trip. openraft abandons a heartbeat when the next one is
+    /// Returns the timeouts for this maximum round trip. A heartbeat must return before the next one is
     /// due, so all of them grow with the round trip.
     pub fn for_round_trip(round_trip: Duration) -> Timing {
         let factor = round_trip.div_duration_f64(limits::ROUND_TRIP_MAX_DEFAULT).max(1.0);
@@ -789,10 +789,4 @@ fn handle_input(node: &Node, input: Option<Input>) {
     if let Some(input) = input {
         node.lock_driver().handle_input(input).expect("only a committed entry can contradict the image");
     }
-}
-
-/// Starts building the tables of openraft's histograms. They take 27 MB and most of the processor time of a start, which waits for
-/// the disk meanwhile.
-pub(crate) fn prebuild_histograms() {
-    tokio::task::spawn_blocking(base2histogram::Histogram::<()>::new);
 }

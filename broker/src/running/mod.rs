@@ -102,7 +102,6 @@ impl Running {
     ) -> Result<Running, StartError> {
         let started = Instant::now();
         descriptors::raise_limit();
-        crate::raft::prebuild_histograms();
         let clock = SystemClock::for_cluster_member();
         let reserve = disk_space::Reserve::new(Arc::clone(&disk), &settings.broker.data_dir);
         blocking(move || reserve.release_for_start()).await;

@@ -39,7 +39,10 @@ impl Collector {
         if self.is_gzip {
             request = request.header(header::CONTENT_ENCODING, "gzip");
         }
-        let request = self.headers.iter().fold(request, |request, (name, value)| request.header(name, value));
+        let request = self
+            .headers
+            .iter()
+            .fold(request, |request, (name, value)| request.header(name, value.as_bytes()));
 
         let response = http::send(request.body(body)).await.map_err(|error| match error.kind() {
             io::ErrorKind::Unsupported => io::Error::other(format!(

@@ -186,4 +186,4 @@ def load(folder: Path) -> None:
     """Uses the system's header and the newer librdkafka of confluent-kafka's wheel: the interface only grows."""
     need_librdkafka()
     (library,) = python().glob("confluent_kafka.libs/librdkafka*")
-    build("cc", "-std=gnu23", "-O2", "-Wall", "-o", folder / "load", SOURCES / "c/load.c", library, f"-Wl,-rpath,{library.parent}")
+    build("cc", "-std=gnu2x", "-O2", "-Wall", "-o", folder / "load", SOURCES / "c/load.c", library, f"-Wl,-rpath,{library.parent}")
