@@ -199,6 +199,25 @@ fn batches_that_kafka_cannot_read_are_rejected_but_stay_readable() {
 }
 
 #[test]
+fn an_empty_lz4_block_is_accepted_only_after_the_records() {
+    // The magic number, and a descriptor for independent blocks of 64 KiB with its checksum.
+    const HEADER: &[u8] = &[0x04, 0x22, 0x4d, 0x18, 0x60, 0x40, 0x82];
+    const END_MARK: &[u8] = &[0; 4];
+    let uncompressed = |data: &[u8]| [&(1 << 31 | data.len() as u32).to_le_bytes(), data].concat();
+    let [first, second] = [0, 1].map(|offset_delta| uncompressed(&valid_record(offset_delta)));
+    let is_accepted = |blocks: [&[u8]; 3]| {
+        let frame = [HEADER, &blocks.concat(), END_MARK].concat();
+        validate_and_read(&forged_batch(&frame, Compression::Lz4, 2), RULES).is_ok()
+    };
+
+    let compressed_empty = vec![1, 0, 0, 0, 0];
+    for empty in [uncompressed(&[]), compressed_empty] {
+        assert!(is_accepted([&first, &second, &empty]), "{empty:?}");
+        assert!(!is_accepted([&first, &empty, &second]), "{empty:?}");
+    }
+}
+
+#[test]
 fn offsets_are_renumbered_unless_they_are_compressed() {
     let body = [valid_record(0), valid_record(0), valid_record(-700)].concat();
     let mut batch = BytesMut::from(forged_batch(&body, Compression::None, 3));

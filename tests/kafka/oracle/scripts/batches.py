@@ -85,6 +85,7 @@ UNUSUAL = {
     "snappy version 0": batch(xerial(ONE, version=0), 1, SNAPPY),
     "bytes behind snappy": batch(xerial(ONE) + b"end", 1, SNAPPY),
     "lz4 blocks": batch(lz4(A[:3], A[3:] + B, block_size=7), 2, LZ4),
+    "lz4 empty last block": batch(lz4(A, B, b""), 2, LZ4),
     "lz4 checksums": batch(
         lz4(ONE, flags=LZ4_INDEPENDENT | LZ4_BLOCK_CHECKSUMS | LZ4_CONTENT_SIZE | LZ4_CONTENT_CHECKSUM, content_size=len(ONE))
         + struct.pack("<I", xxh32(ONE)), 1, LZ4,
