@@ -44,7 +44,8 @@ def java() -> list[object]:
 
 
 def older_java() -> list[object]:
-    return installs.java("Driver", jars=installs.older_jars, more=[installs.older_classes()])
+    _, *arguments = installs.java("Driver", jars=installs.older_jars, more=[installs.older_classes()])
+    return [installs.older_jvm() / "env/bin/java", *arguments]
 
 
 def kcat() -> list[object]:

@@ -125,10 +125,11 @@ def older_jars(folder: Path) -> None:
     download_jars("clients/java/older/pom.xml", folder)
 
 
-def compile_java(jars: Path, folder: Path, *patterns: str) -> None:
+def compile_java(jars: Path, folder: Path, *patterns: str, release: int = 25) -> None:
     """Warnings are errors, except those about the jars' own manifests and class files."""
     need("javac")
-    options = [*(f"-J{option}" for option in LIGHT_JVM), "--release=25", "-proc:none", "-Xlint:all,-path,-classfile", "-Werror"]
+    options = [*(f"-J{option}" for option in LIGHT_JVM), "-proc:none", "-Xlint:all,-path,-classfile", "-Werror"]
+    options.append(f"--release={release}")
     build("javac", *options, "-cp", jars / "*", "-d", folder, *(path for pattern in patterns for path in HERE.glob(pattern)))
 
 
@@ -139,7 +140,14 @@ def classes(folder: Path) -> None:
 
 @installed("clients/java/*.java", "clients/java/older/*")
 def older_classes(folder: Path) -> None:
-    compile_java(older_jars(), folder, "clients/java/*.java", "clients/java/older/*.java")
+    compile_java(older_jars(), folder, "clients/java/*.java", "clients/java/older/*.java", release=21)
+
+
+@installed()
+def older_jvm(folder: Path) -> None:
+    """The SASL code of Kafka 3.7 calls `Subject.getSubject`, which fails since Java 23."""
+    need("micromamba")
+    download("micromamba", "create", "-q", "-y", "-p", folder / "env", "-c", "conda-forge", "openjdk=21")
 
 
 def java(main: str, *, jvm: Iterable[str] = LIGHT_JVM, jars: Callable[[], Path] = jars, more: Iterable[Path] = ()) -> list[object]:

@@ -175,7 +175,8 @@ func join(job *Job) {
 	report := func(event string) func(context.Context, *kgo.Client, map[string][]int32) {
 		return func(_ context.Context, _ *kgo.Client, topics map[string][]int32) { job.Emit(event, topics[job.Topic]) }
 	}
-	options := []kgo.Opt{kgo.ConsumerGroup(job.Topic),
+	// Like the other drivers' auto.offset.reset=earliest. By default, an offset beyond the end resumes at the end.
+	options := []kgo.Opt{kgo.ConsumerGroup(job.Topic), kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()),
 		kgo.HeartbeatInterval(300 * time.Millisecond), kgo.FetchMaxWait(500 * time.Millisecond),
 		kgo.OnPartitionsAssigned(report("assigned")), kgo.OnPartitionsRevoked(report("revoked"))}
 	if job.Pattern != "" {
