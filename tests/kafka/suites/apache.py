@@ -183,5 +183,7 @@ def left_out() -> list[str]:
 
 
 def runner(*options: str) -> list[object]:
-    jvm = [*LIGHT_JVM, "-XX:-UsePerfData", "--add-opens=java.base/java.lang=ALL-UNNAMED", *options]
+    # Without this agent, Mockito tries to attach to its own JVM, which fails here with Java 25.
+    (mockito,) = seam_jars().glob("mockito-core-*.jar")
+    jvm = [*LIGHT_JVM, f"-javaagent:{mockito}", "-XX:-UsePerfData", "--add-opens=java.base/java.lang=ALL-UNNAMED", *options]
     return java("Runner", jvm=jvm, jars=seam_jars, more=[seam_classes()])
