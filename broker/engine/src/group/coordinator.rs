@@ -235,7 +235,9 @@ impl StateMachine for GroupMachine {
             }
             Request::FetchOffsets(ref fetch) | Request::FetchStableOffsets(ref fetch) => {
                 if let Some(state) = self.groups.group(&fetch.group) {
-                    self.holds.on_fetch(fetch, state, &self.groups.topics);
+                    let fetched = self.holds.on_fetch(fetch, state, &self.groups.topics);
+                    let marks = self.groups.mark_fetched(now.wall, &fetch.group, &fetched);
+                    self.append(now, &marks, output);
                 }
                 (None, None)
             }

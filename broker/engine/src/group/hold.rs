@@ -15,7 +15,7 @@
 //!
 //! Each step is one append, so a new coordinator continues from the stored phase. Only if members have got moved partitions back does it
 //! return to `Revoking`, because the log does not say whether they have fetched the new offsets. `hold_timers` decides when a step is due.
-//! `stale_commits` protects the new offsets, and `first_offsets` the partitions that have none.
+//! `stale_commits` protects the new offsets, `deleted_offsets` a reset that deletes offsets, and `first_offsets` the partitions that have none.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -116,6 +116,9 @@ impl Groups {
                         .map(|last| LastReset { id: LastReset::id_during_undo(id), ..*last });
                 }
                 let by = (initiator == Initiator::Client).then_some(by);
+                if !state.is_share() {
+                    hold.earlier = state.written_partitions().collect_set();
+                }
                 hold.reset = Some(LiveReset { id, by, is_skip, is_applied: false, positions });
             }
         }
@@ -157,12 +160,17 @@ impl Groups {
             return Vec::new();
         };
         let assigned = state.assigned_to_kafka_members(&self.topics);
-        if !hold.written_partitions().any(|id| assigned.contains(&id)) || state.check_can_hold(group).is_err()
+        if !state.written_partitions().any(|id| assigned.contains(&id))
+            || state.check_can_hold(group).is_err()
         {
             return Vec::new();
         }
 
-        let hold = Hold { phase: HoldPhase::Revoking, ..hold.clone() };
+        let mut hold = Hold { phase: HoldPhase::Revoking, ..hold.clone() };
+        hold.earlier.retain(|id| !state.has_fetch_mark(id));
+        if let Some(reset) = &mut hold.reset {
+            reset.positions.retain(|id, _| !state.has_fetch_mark(id));
+        }
         let mut change = GroupUpdate::of(self, group, now);
         change.put_hold(Some(hold));
         change.reassign();
@@ -172,6 +180,7 @@ impl Groups {
     /// Ends the phase `Assigning`.
     pub(super) fn finish_assigning(&mut self, now: Timestamp, group: &Arc<str>) -> Vec<Record> {
         let mut change = GroupUpdate::of(self, group, now);
+        change.remove_fetch_marks();
         change.put_hold(None);
         change.finish()
     }
@@ -183,11 +192,15 @@ impl Hold {
         self.reset.as_ref().filter(|reset| !reset.is_applied)
     }
 
-    /// Returns the partitions whose offsets the reset has written. Those whose offsets it has deleted are left out: if their members'
-    /// commits were discarded, a member that starts at the end would skip records.
-    pub(super) fn written_partitions(&self) -> impl Iterator<Item = TopicPartition> {
-        let positions = self.reset.iter().filter(|reset| reset.is_applied).flat_map(|reset| &reset.positions);
-        positions.filter(|(_, position)| position.is_some()).map(|(id, _)| *id)
+    /// Returns the partitions of the hold's resets. A partition can occur twice.
+    fn moved_partitions(&self) -> impl Iterator<Item = &TopicPartition> {
+        self.reset.iter().flat_map(|reset| reset.positions.keys()).chain(&self.earlier)
+    }
+
+    /// Returns whether one of the hold's resets has this partition.
+    pub(super) fn moves(&self, partition: &TopicPartition) -> bool {
+        self.earlier.contains(partition)
+            || self.reset.as_ref().is_some_and(|it| it.positions.contains_key(partition))
     }
 }
 
@@ -198,9 +211,17 @@ impl Group {
 
     /// Returns whether no member may get this partition.
     pub(super) fn withholds(&self, partition: &TopicPartition) -> bool {
-        self.hold.as_ref().filter(|_| self.is_withholding()).is_some_and(|hold| {
-            hold.pause.is_some() || hold.reset.as_ref().is_some_and(|it| it.positions.contains_key(partition))
-        })
+        self.is_withholding()
+            && self.hold.as_ref().is_some_and(|hold| hold.pause.is_some() || hold.moves(partition))
+    }
+
+    /// Returns the partitions whose offsets the hold has written or deleted, unless the log shows that their members have fetched.
+    pub(super) fn written_partitions(&self) -> impl Iterator<Item = TopicPartition> {
+        let written = self.hold.iter().flat_map(|hold| {
+            let applied = hold.reset.iter().filter(|reset| reset.is_applied);
+            applied.flat_map(|reset| reset.positions.keys()).chain(&hold.earlier)
+        });
+        written.filter(|id| !self.has_fetch_mark(id)).copied()
     }
 
     /// Returns whether an open transaction can still replace an offset of the pending reset.
@@ -235,9 +256,9 @@ impl Group {
     /// Returns the partitions that a reset has moved, and that no member has got back yet.
     pub(super) fn moved_without_member(&self, topics: &Topics) -> Partitions {
         let assigning = self.hold.as_ref().filter(|hold| hold.phase == HoldPhase::Assigning);
-        let Some(reset) = assigning.and_then(|hold| hold.reset.as_ref()) else { return Partitions::new() };
+        let Some(hold) = assigning else { return Partitions::new() };
         let assigned = self.assigned_to_kafka_members(topics);
-        reset.positions.keys().filter(|id| !assigned.contains(id)).copied().collect_set()
+        hold.moved_partitions().filter(|id| !assigned.contains(id)).copied().collect_set()
     }
 
     /// Returns the partitions of classic members and of those with Kafka's consumer protocol.

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quire_protocol::{CollectBTree, limits};
+use quire_protocol::{CollectBTree, TopicPartition, limits};
 
 use super::records::HoldPhase;
 use super::request::FetchOffsets;
@@ -83,8 +83,8 @@ impl HoldTimers {
     /// unfetched.
     pub(super) fn on_loaded(&mut self, now: Time, id: &Arc<str>, group: &Group, topics: &Topics) {
         self.restart(now, id, Some(group), topics);
-        if let Some((progress, hold)) = self.groups.get_mut(id).zip(group.hold.as_ref()) {
-            progress.unfetched.extend(hold.written_partitions());
+        if let Some(progress) = self.groups.get_mut(id) {
+            progress.unfetched.extend(group.written_partitions());
         }
     }
 
@@ -105,18 +105,28 @@ impl HoldTimers {
     }
 
     /// Counts the partitions that the fetch names, and that its sender has as a member. A lag monitor's fetch moves no member.
-    pub(super) fn on_fetch(&mut self, fetch: &FetchOffsets, group: &Group, topics: &Topics) {
-        let Some(progress) = self.groups.get_mut(&fetch.group) else { return };
-        let (Some(fetcher), Some(named)) = (&fetch.fetcher, &fetch.partitions) else { return };
+    /// Returns the partitions that were unfetched until now.
+    pub(super) fn on_fetch(
+        &mut self,
+        fetch: &FetchOffsets,
+        group: &Group,
+        topics: &Topics,
+    ) -> Vec<TopicPartition> {
+        let Some(progress) = self.groups.get_mut(&fetch.group) else { return Vec::new() };
+        let (Some(fetcher), Some(named)) = (&fetch.fetcher, &fetch.partitions) else { return Vec::new() };
         if !named.iter().any(|id| progress.unfetched.contains(id)) {
-            return;
+            return Vec::new();
         }
 
         let members = group.members_matching(fetcher);
         let held = members.flat_map(|member| group.held_partitions(member, topics)).collect_set();
-        for id in named.iter().filter(|id| held.contains(id)) {
-            progress.unfetched.remove(id);
+        let mut fetched = Vec::new();
+        for id in named {
+            if held.contains(id) && progress.unfetched.remove(id) {
+                fetched.push(*id);
+            }
         }
+        fetched
     }
 
     pub(super) fn on_reset_written(&mut self, group: &Arc<str>, reset: u64) {

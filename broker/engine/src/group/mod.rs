@@ -24,6 +24,7 @@ pub mod classic;
 mod consumer;
 pub mod coordinator;
 mod copied;
+mod deleted_offsets;
 pub mod description;
 mod error;
 mod expiry;

@@ -49,7 +49,8 @@ impl Groups {
         }
 
         // A pause alone moves nothing, so a late commit counts.
-        if (hold.reset.is_none() && unfetched.is_empty()) || mutant::is_on(Mutant::CommitAfterReset) {
+        let has_moved_nothing = hold.reset.is_none() && hold.earlier.is_empty() && unfetched.is_empty();
+        if has_moved_nothing || mutant::is_on(Mutant::CommitAfterReset) {
             return Ok(Partitions::new());
         }
         if stale.is_empty() || may_discard {
@@ -78,9 +79,10 @@ impl Groups {
                 members.flat_map(|member| state.held_partitions(member, &self.topics)).collect_set()
             }
         };
-        let reset = state.hold.as_ref().and_then(|hold| hold.reset.as_ref());
         let is_moved = |id: &TopicPartition| {
-            unfetched.contains(id) || reset.is_some_and(|it| it.positions.contains_key(id))
+            unfetched.contains(id)
+                || state.has_fetch_mark(id)
+                || state.hold.as_ref().is_some_and(|hold| hold.moves(id))
         };
 
         let named = request.offsets.iter().map(|offset| offset.partition);

@@ -7,13 +7,14 @@
 //!             | u64 | text | i64 |           |
 //! positions   | partitions | an optional u64 for each |
 //! ```
+//! The note of a hold has the partitions of [`Hold::earlier`], if they fit: a note has room for about 16,000.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quire_protocol::{CollectBTree, Offset, Timestamp, TopicPartition, limits};
 
-use super::{DecodeError, FieldReader, VERSION, Writer};
+use super::{DecodeError, FieldReader, Partitions, VERSION, Writer};
 
 /// The stored author of a reset that the coordinator has started.
 const COORDINATOR_AUTHOR: &str = "(an undeletion)";
@@ -30,6 +31,8 @@ pub struct Hold {
     pub pause: Option<Pause>,
     /// A reset withholds those that it moves.
     pub reset: Option<LiveReset>,
+    /// The partitions of the written resets that a later one has replaced. Their members may still have to fetch the new offsets.
+    pub earlier: Partitions,
 }
 
 /// The phases of a hold, with their stored numbers.
@@ -134,7 +137,21 @@ pub(super) fn decode_hold(fields: &mut FieldReader<'_>) -> Result<Hold, DecodeEr
                 positions: read_positions(fields)?,
             })
         })?,
+        earlier: Partitions::new(),
     })
+}
+
+pub(super) fn encode_note(hold: &Hold) -> Vec<u8> {
+    let mut out = Writer(Vec::new());
+    if !hold.earlier.is_empty() {
+        out.put_partitions(&hold.earlier);
+    }
+    out.0
+}
+
+pub(super) fn apply_note(hold: &mut Hold, note: &[u8]) {
+    let mut fields = FieldReader { rest: note, what: "note", version: VERSION };
+    hold.earlier = fields.read_partitions().unwrap_or_default();
 }
 
 pub(super) fn encode_last_reset(reset: &LastReset) -> Vec<u8> {

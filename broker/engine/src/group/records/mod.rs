@@ -16,9 +16,10 @@
 //! Kafka's consumer protocol has version 3: the principal is optional there, and an optional pattern follows it.
 //! A group with classic members has version 2, and more fields. A negative offset has version 2, and the same fields.
 //! A share group has version 3, with the fields of version 1. Its members have version 4, with the fields of version 3.
-//! Four values can have a [`note`]: a group has its owner's name, an offset that a Kafka client committed has `kafka`,
+//! Five values can have a [`note`]: a group has its owner's name, an offset that a Kafka client committed has `kafka`,
 //! one that a mirror copied has `copied`, a current assignment has the epochs in which the member got its partitions,
-//! and a share partition has its initial offset and the count of records that reached the delivery limit.
+//! a share partition has its initial offset and the count of records that reached the delivery limit,
+//! and a hold has the partitions of its earlier resets.
 //! Only a key's latest value counts, so compaction and a second replay change nothing.
 
 mod assignment_epochs;
@@ -444,6 +445,7 @@ impl Record {
             Record::Offset { value: Some(CommittedOffset { is_copied: true, .. }), .. } => COPIED_NOTE.into(),
             Record::Current { value: Some(current), .. } => assignment_epochs::encode(current).into(),
             Record::Share { value: Some(stored), .. } => share::encode_note(stored).into(),
+            Record::Hold { value: Some(stored), .. } => hold::encode_note(stored).into(),
             _ => Cow::default(),
         }
     }
@@ -462,6 +464,7 @@ impl Record {
                 current.held_since = assignment_epochs::decode(current, note)
             }
             Record::Share { value: Some(stored), .. } => share::apply_note(stored, note),
+            Record::Hold { value: Some(stored), .. } => hold::apply_note(stored, note),
             _ => {}
         }
         self

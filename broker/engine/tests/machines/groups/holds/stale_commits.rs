@@ -39,12 +39,31 @@ impl Service {
         service
     }
 
+    /// Has partition 0 back, whose offset a reset has deleted.
+    fn without_offset() -> Service {
+        let mut service = Service::start();
+        service.classic.rig.hold(HoldAction::Reset {
+            id: 1,
+            is_skip: false,
+            is_partial_undo: false,
+            offsets: vec![offset(partition("a", 1), 20)],
+            forget: vec![partition("a", 0)],
+        });
+        service.rebalance();
+        service.rebalance();
+        service
+    }
+
     fn join(&mut self) {
         self.generation = self.classic.join_now(rejoin(&self.member)).generation.0;
     }
 
     fn sync(&mut self) {
-        let all = vec![(self.member.clone(), assignment(&[("a", &[0, 1])]))];
+        self.sync_with(&[0, 1]);
+    }
+
+    fn sync_with(&mut self, indexes: &[u32]) {
+        let all = vec![(self.member.clone(), assignment(&[("a", indexes)]))];
         self.classic
             .request(ClassicRequest::Sync(sync_group(&self.member, self.generation, all)))
             .expect("it leads");
@@ -64,6 +83,12 @@ impl Service {
 
     fn fetch(&mut self) {
         self.fetch_as(Some(self.fetcher()));
+    }
+
+    fn fetch_partition(&mut self, index: u32) {
+        let partitions = Some(vec![partition("a", index)]);
+        let fetch = FetchOffsets { group: GROUP.into(), partitions, fetcher: Some(self.fetcher()) };
+        self.classic.rig.request(Request::FetchOffsets(fetch)).expect("it succeeds");
     }
 
     fn fetch_as(&mut self, fetcher: Option<Fetcher>) {
@@ -238,16 +263,82 @@ fn a_new_coordinator_keeps_the_offsets_that_were_committed_after_a_reset() {
     service.classic.rig.hold(live_reset(1, 0..2, 10));
     service.rebalance();
     service.rebalance();
-    let first = FetchOffsets {
-        group: GROUP.into(),
-        partitions: Some(vec![partition("a", 0)]),
-        fetcher: Some(service.fetcher()),
-    };
-    service.classic.rig.request(Request::FetchOffsets(first)).expect("it succeeds");
+    service.fetch_partition(0);
     assert_eq!(service.commit(15), [15, 10]);
 
     service.classic.rig.become_leader();
     service.rebalance();
     service.rebalance();
     assert_eq!(service.commit(81), [15, 10]);
+}
+
+#[test]
+fn a_new_coordinator_protects_a_reset_that_another_one_has_replaced() {
+    for rebalances_before_the_change in 0..=2 {
+        let mut service = Service::revoked();
+        service.rebalance();
+        service.classic.rig.hold(live_reset(2, 1..2, 20));
+        (0..rebalances_before_the_change).for_each(|_| service.rebalance());
+
+        service.classic.rig.become_leader();
+        assert_eq!(service.commit(81)[0], 10);
+        while service.classic.rig.phase() == Some(HoldPhase::Revoking) {
+            service.rebalance();
+        }
+        service.rebalance();
+        assert_eq!(service.commit(82), [10, 20]);
+
+        service.fetch();
+        assert_eq!(service.commit(21), [21, 21]);
+        assert_eq!(service.classic.rig.phase(), None);
+    }
+}
+
+#[test]
+fn a_new_coordinator_protects_a_reset_whose_successor_was_cancelled() {
+    let mut service = Service::revoked();
+    service.rebalance();
+    service.classic.rig.hold(live_reset(2, 1..2, 20));
+    service.classic.rig.hold(HoldAction::CancelReset { id: 2 });
+    service.rebalance();
+
+    service.classic.rig.become_leader();
+    assert_eq!(service.commit(81), [10, 81]);
+}
+
+#[test]
+fn a_new_coordinator_protects_a_deleted_offset_until_the_member_has_fetched() {
+    let mut service = Service::without_offset();
+    service.classic.rig.become_leader();
+    assert_eq!(service.commit(81), [20]);
+
+    service.rebalance();
+    service.rebalance();
+    assert_eq!(service.commit(82), [20]);
+    service.fetch();
+    assert_eq!(service.classic.rig.phase(), None);
+    assert_eq!(service.classic.rig.offsets(), [(partition("a", 1), 20)].into());
+    assert_eq!(service.commit(30), [30, 30]);
+}
+
+/// A member that starts at the end would skip records if it lost the partition and its commit.
+#[test]
+fn a_new_coordinator_leaves_a_partition_without_an_offset_to_the_member_that_has_fetched() {
+    let mut service = Service::without_offset();
+    service.fetch_partition(0);
+
+    service.classic.rig.become_leader();
+    service.rebalance();
+    assert_eq!(service.commit(90), [90, 20]);
+}
+
+#[test]
+fn a_new_coordinator_discards_the_commit_of_a_member_that_has_lost_a_partition_without_an_offset() {
+    let mut service = Service::without_offset();
+    service.fetch_partition(0);
+
+    service.classic.rig.become_leader();
+    service.join();
+    service.sync_with(&[1]);
+    assert!(!service.commit(81).contains(&81));
 }
