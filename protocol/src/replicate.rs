@@ -7,9 +7,10 @@
 //! The leader exceeds a slot's credit by at most one frame, and the receiver always drains the stream. So a
 //! slow partition never blocks the others.
 
+use crate::archive::DeletedTimes;
 use crate::error_code::ErrorCode;
 use crate::frame::Chain;
-use crate::ids::{LeaderEpoch, Offset, TopicPartition};
+use crate::ids::{LeaderEpoch, Offset, Timestamp, TopicPartition};
 use crate::limits;
 use crate::stream::{FieldReader, Frames, StreamError, encode_optional_epoch, encode_partition};
 
@@ -156,6 +157,13 @@ pub enum LeaderMessage {
         /// No record below this offset is replaced by another below it.
         compacted_to: Offset,
     },
+    /// Tag 10: the timestamps of the records before the leader's log start. Follows a [`LeaderMessage::Accepted`], from level 7 on.
+    Deleted {
+        /// The number that identifies the partition on this stream.
+        slot: u32,
+        /// The log start offset, and the highest timestamp before it.
+        times: DeletedTimes,
+    },
 }
 
 const TAG_FOLLOW: u8 = 1;
@@ -173,6 +181,7 @@ const TAG_CHAIN: u8 = 6;
 const TAG_TOMBSTONES: u8 = 7;
 const TAG_MARKERS: u8 = 8;
 const TAG_REMOVALS: u8 = 9;
+const TAG_DELETED: u8 = 10;
 
 impl FollowerMessage {
     /// A follower starts each stream with these messages. A leader of the previous release sends [`LeaderMessage::Tombstones`] and
@@ -316,6 +325,7 @@ impl LeaderMessage {
     const TOMBSTONES_LEN: usize = 12;
     const MARKERS_LEN: usize = 12;
     const REMOVALS_LEN: usize = 20;
+    const DELETED_LEN: usize = 20;
 
     /// Length of the body after this tag.
     ///
@@ -332,6 +342,7 @@ impl LeaderMessage {
             TAG_TOMBSTONES => Ok(Self::TOMBSTONES_LEN),
             TAG_MARKERS => Ok(Self::MARKERS_LEN),
             TAG_REMOVALS => Ok(Self::REMOVALS_LEN),
+            TAG_DELETED => Ok(Self::DELETED_LEN),
             _ => Err(StreamError::Field("replicate tag")),
         }
     }
@@ -380,6 +391,13 @@ impl LeaderMessage {
                 slot: fields.u32()?,
                 removed_to: fields.read_offset()?,
                 compacted_to: fields.read_offset()?,
+            },
+            TAG_DELETED => LeaderMessage::Deleted {
+                slot: fields.u32()?,
+                times: DeletedTimes {
+                    end: fields.read_offset()?,
+                    highest: Timestamp(i64::from_le_bytes(fields.take()?)),
+                },
             },
             _ => return Err(StreamError::Field("replicate tag")),
         })
@@ -431,6 +449,12 @@ impl LeaderMessage {
                 out.extend_from_slice(&slot.to_le_bytes());
                 encode_offsets(&[*removed_to, *compacted_to], out);
             }
+            LeaderMessage::Deleted { slot, times } => {
+                out.push(TAG_DELETED);
+                out.extend_from_slice(&slot.to_le_bytes());
+                encode_offsets(&[times.end], out);
+                out.extend_from_slice(&times.highest.0.to_le_bytes());
+            }
             LeaderMessage::Tombstones { slot, end } => {
                 out.push(TAG_TOMBSTONES);
                 out.extend_from_slice(&slot.to_le_bytes());
@@ -450,7 +474,8 @@ impl LeaderMessage {
             | LeaderMessage::Chain { slot, .. }
             | LeaderMessage::Tombstones { slot, .. }
             | LeaderMessage::Markers { slot, .. }
-            | LeaderMessage::Removals { slot, .. } => *slot,
+            | LeaderMessage::Removals { slot, .. }
+            | LeaderMessage::Deleted { slot, .. } => *slot,
         }
     }
 }

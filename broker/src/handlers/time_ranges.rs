@@ -62,7 +62,7 @@ pub(super) async fn has_deleted(
         return Ok(has_deleted);
     }
 
-    // Another replica, a mirror's source or an earlier release has deleted the records.
+    // A mirror's source or an earlier release has deleted the records.
     let oldest = find_by_timestamp(caller, partition, Timestamp(0), IsolationLevel::ReadUncommitted).await?;
     if oldest.timestamp != Timestamp::NONE {
         return Ok(from <= DeletedTimes::bound_before(oldest.timestamp));

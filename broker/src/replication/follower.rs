@@ -206,7 +206,8 @@ async fn receive(
         | LeaderMessage::Chain { .. }
         | LeaderMessage::Tombstones { .. }
         | LeaderMessage::Markers { .. }
-        | LeaderMessage::Removals { .. } => FetchedFrames::default(),
+        | LeaderMessage::Removals { .. }
+        | LeaderMessage::Deleted { .. } => FetchedFrames::default(),
     };
     Ok((message, frames))
 }

@@ -13,6 +13,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quinn::{RecvStream, SendStream};
+use quire_engine::controller::Feature;
+use quire_host::metadata_log::Metadata;
 use quire_protocol::frame::Chain;
 use quire_protocol::replicate::{FollowerMessage, LeaderMessage};
 use quire_protocol::stream::StreamError;
@@ -40,6 +42,7 @@ enum StreamEnd {
 /// Serves a stream that `follower` opened, until it ends.
 pub(crate) async fn serve(
     partitions: Partitions,
+    metadata: Arc<dyn Metadata>,
     follower: BrokerId,
     mut send: SendStream,
     recv: RecvStream,
@@ -47,7 +50,7 @@ pub(crate) async fn serve(
     // Each read locks the connection, and a message takes three.
     let mut recv = BufReader::new(recv);
     let link = Arc::new(Downlink::measured(follower, partitions.health()));
-    let sending = StreamSender::new(&link, &partitions, &mut send);
+    let sending = StreamSender::new(&link, &partitions, &*metadata, &mut send);
     let end = tokio::select! {
         end = receive_all(&link, &partitions, &mut recv) => end,
         end = sending.run() => end,
@@ -92,11 +95,14 @@ async fn receive(recv: &mut BufReader<RecvStream>) -> Result<FollowerMessage, St
 struct StreamSender<'a> {
     link: &'a Downlink,
     partitions: &'a Partitions,
+    metadata: &'a dyn Metadata,
     send: &'a mut SendStream,
     feed: Feed,
     cold: JoinSet<(u32, Result<Slice, ReadError>)>,
     /// The running lookup of a log's history hash, which followers compare with theirs; at most one.
     chain: JoinSet<(u32, Option<(Offset, Chain)>)>,
+    /// The running lookup of a log's deleted timestamps; at most one.
+    deleted_times: JoinSet<Option<LeaderMessage>>,
     /// The data for the next write.
     chunks: Vec<Bytes>,
     /// The messages and small frames that follow `chunks`.
@@ -108,15 +114,18 @@ impl<'a> StreamSender<'a> {
     fn new(
         link: &'a Arc<Downlink>,
         partitions: &'a Partitions,
+        metadata: &'a dyn Metadata,
         send: &'a mut SendStream,
     ) -> StreamSender<'a> {
         StreamSender {
             link,
             partitions,
+            metadata,
             send,
             feed: Feed::new(Arc::clone(link)),
             cold: JoinSet::new(),
             chain: JoinSet::new(),
+            deleted_times: JoinSet::new(),
             chunks: Vec::new(),
             copied: Vec::new(),
             bytes: 0,
@@ -127,6 +136,7 @@ impl<'a> StreamSender<'a> {
         let mut chain_due = pin!(sleep(limits::CHAIN_SEND_INTERVAL));
         loop {
             self.feed.take(|partition| self.partitions.find_replica(partition).ok());
+            self.look_up_deleted_times();
             while self.bytes < WRITE_BUFFER_BYTES
                 && let Some(next) = self.feed.next()
             {
@@ -157,6 +167,11 @@ impl<'a> StreamSender<'a> {
                         self.queue_message(&message, Vec::new());
                     }
                 }
+                Some(found) = self.deleted_times.join_next() => {
+                    if let Ok(Some(message)) = found {
+                        self.queue_message(&message, Vec::new());
+                    }
+                }
                 () = &mut chain_due, if self.feed.is_used() => {
                     chain_due.as_mut().reset(Instant::now() + limits::CHAIN_SEND_INTERVAL);
                     self.look_up_chain();
@@ -183,6 +198,20 @@ impl<'a> StreamSender<'a> {
             && let Some(lookup) = self.feed.next_chain()
         {
             self.chain.spawn_blocking(move || (lookup.slot, lookup.run()));
+        }
+    }
+
+    fn look_up_deleted_times(&mut self) {
+        // A busy stream does not wait for events, so a finished lookup is also collected here.
+        if let Some(Ok(Some(message))) = self.deleted_times.try_join_next() {
+            self.queue_message(&message, Vec::new());
+        }
+        while self.deleted_times.is_empty()
+            && let Some(lookup) = self.feed.next_deleted_times()
+        {
+            if self.metadata.image().supports(Feature::DeletedTimes) {
+                self.deleted_times.spawn_blocking(move || lookup.run());
+            }
         }
     }
 

@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
+use quire_protocol::archive::DeletedTimes;
 use quire_protocol::frame::FrameSeed;
 use quire_protocol::ids::{Offset, Timestamp};
 use quire_protocol::limits;
@@ -21,7 +22,6 @@ use crate::recency::WriteRecency;
 use crate::removals::CompactionBounds;
 use crate::retention::DeletionGate;
 use crate::segment::Segment;
-use crate::timestamps::DeletedTimes;
 use crate::transactions::{SharedTransactions, Transactions};
 
 /// Old segments per log that keep their map and their index: enough for two sequential readers, each reading one segment ahead.
@@ -164,10 +164,11 @@ impl SharedLog {
         *lock(&self.compaction) = bounds;
     }
 
-    /// Returns `None` unless this replica has deleted the segments before its first one.
+    /// Returns a bound on the timestamps before the first segment. `None` unless this replica has deleted those records, or has received
+    /// the bound from a leader. A leader's bound can also cover the first records of the segment.
     pub(crate) fn deleted_times(&self) -> Option<DeletedTimes> {
-        let first = self.segments.load().first()?.base_offset();
-        lock(&self.deleted_times).filter(|deleted| deleted.end == first)
+        let first = self.segments.load().first().map_or(self.log_start(), |first| first.base_offset());
+        lock(&self.deleted_times).filter(|deleted| deleted.end >= first)
     }
 
     pub(crate) fn set_deleted_times(&self, deleted: Option<DeletedTimes>) {
@@ -238,8 +239,11 @@ impl SharedLog {
             && let Some(highest) =
                 segments[..count].iter().map(|segment| highest_plausible_timestamp(segment)).max()
         {
-            let highest = self.deleted_times().map_or(highest, |earlier| earlier.highest.max(highest));
-            self.set_deleted_times(Some(DeletedTimes { end: first.base_offset(), highest }));
+            let dropped = DeletedTimes { end: first.base_offset(), highest };
+            let earlier = self.deleted_times().unwrap_or(dropped);
+            let both =
+                DeletedTimes { end: earlier.end.max(dropped.end), highest: earlier.highest.max(highest) };
+            self.set_deleted_times(Some(both));
         }
 
         let bytes = segments[..count].iter().map(|segment| segment.position()).sum();
@@ -283,6 +287,8 @@ impl SharedLog {
         let high_watermark = self.high_watermark().min(end).max(log_start);
         self.high_watermark.store(high_watermark.0, Ordering::Release);
         self.log_start.store(log_start.0, Ordering::Release);
+        // Other records may take the offsets that the bound covers.
+        lock(&self.deleted_times).take_if(|deleted| deleted.end > log_start);
         self.segments.store(Arc::new(segments));
         self.size_bytes.store(bytes, Ordering::Release);
         self.lock_open_segments().clear();
@@ -365,7 +371,7 @@ impl SharedLog {
 }
 
 /// One deleted timestamp in the far future would otherwise make every later range incomplete.
-fn highest_plausible_timestamp(segment: &Segment) -> Timestamp {
+pub(crate) fn highest_plausible_timestamp(segment: &Segment) -> Timestamp {
     let lead_ms = limits::DELETED_TIMESTAMP_LEAD_MAX.as_millis() as i64;
     segment.timestamp_bound().min(Timestamp(segment.last_append_time().0.saturating_add(lead_ms)))
 }

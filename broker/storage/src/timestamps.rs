@@ -11,6 +11,7 @@ use std::ops::Range;
 use std::path::Path;
 
 use bytes::{Buf, BufMut};
+use quire_protocol::archive::DeletedTimes;
 use quire_protocol::ids::{Offset, Timestamp};
 
 use crate::disk::Disk;
@@ -42,22 +43,6 @@ struct Span {
     position: u64,
     /// `None` if it is unknown. That compares as lower than every timestamp, so `min` keeps it.
     lowest: Option<Timestamp>,
-}
-
-/// The highest timestamp in the segments that retention has deleted.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct DeletedTimes {
-    /// The base offset of the first remaining segment. If the log starts elsewhere, this value is outdated.
-    pub(crate) end: Offset,
-    pub(crate) highest: Timestamp,
-}
-
-impl DeletedTimes {
-    fn decode(head: &[u8; HEAD_LEN]) -> Option<DeletedTimes> {
-        let mut head = &head[..];
-        let deleted = DeletedTimes { end: Offset(head.get_u64_le()), highest: Timestamp(head.get_i64_le()) };
-        (deleted.end > Offset::ZERO).then_some(deleted)
-    }
 }
 
 impl Spans {
@@ -151,20 +136,24 @@ pub(crate) fn store(disk: &dyn Disk, dir: &Path, body: &[u8]) -> io::Result<()> 
 /// Returns the highest timestamp in the deleted segments of a log whose first segment starts at `base_offset`, if its files have it.
 pub fn highest_deleted_timestamp(disk: &dyn Disk, dir: &Path, base_offset: Offset) -> Option<Timestamp> {
     let body = small_file::load(disk, dir, FILE_NAME, FORMAT).ok()?;
-    let deleted = DeletedTimes::decode(body.first_chunk()?)?;
-    (deleted.end == base_offset).then_some(deleted.highest)
+    let deleted = decode_deleted(body.first_chunk()?)?;
+    (deleted.end >= base_offset).then_some(deleted.highest)
 }
 
 /// Applies the log's file to a log that was just opened. An entry counts only for a segment with the same name and length.
 pub(crate) fn load(log: &SharedLog) {
     let segments = log.segments();
-    if segments.last().is_none_or(|last| last.base_offset() == Offset::ZERO) {
+    if segments.last().map_or(log.log_start(), |last| last.base_offset()) == Offset::ZERO {
         return;
     }
     let Ok(body) = small_file::load(&*log.disk, &log.dir, FILE_NAME, FORMAT) else { return };
     let Some((head, entries)) = body.split_first_chunk::<HEAD_LEN>() else { return };
 
-    log.set_deleted_times(DeletedTimes::decode(head));
+    // The file can outlast a reset of the log to an earlier offset.
+    let lacks_start = segments.first().is_none_or(|first| first.base_offset() > Offset::ZERO);
+    log.set_deleted_times(
+        decode_deleted(head).filter(|deleted| lacks_start && deleted.end <= log.log_start()),
+    );
     for entry in entries.as_chunks::<ENTRY_LEN>().0 {
         let mut entry = &entry[..];
         let base_offset = Offset(entry.get_u64_le());
@@ -178,6 +167,12 @@ pub(crate) fn load(log: &SharedLog) {
             *segment.spans() = Spans::whole(len, Some(Timestamp(entry.get_i64_le())));
         }
     }
+}
+
+fn decode_deleted(head: &[u8; HEAD_LEN]) -> Option<DeletedTimes> {
+    let mut head = &head[..];
+    let deleted = DeletedTimes { end: Offset(head.get_u64_le()), highest: Timestamp(head.get_i64_le()) };
+    (deleted.end > Offset::ZERO).then_some(deleted)
 }
 
 #[cfg(test)]

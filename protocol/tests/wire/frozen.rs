@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use bytes::Bytes;
 use prost::Message;
 use quire_protocol::advice::Advice;
+use quire_protocol::archive::DeletedTimes;
 use quire_protocol::batch::{
     self, BatchBuilder, BatchHeader, Compactable, Compression, Header, Numbering, ProducerIdentity, Record,
     RecordKey, Records,
@@ -373,6 +374,13 @@ fn replicate_messages_are_frozen() {
         (
             "replicate-removals",
             LeaderMessage::Removals { slot, removed_to: Offset(17_000), compacted_to: Offset(18_400) },
+        ),
+        (
+            "replicate-deleted",
+            LeaderMessage::Deleted {
+                slot,
+                times: DeletedTimes { end: log_start, highest: Timestamp(1_371_081_600_000) },
+            },
         ),
     ];
     for (name, message) in leader_messages {

@@ -1,10 +1,11 @@
 //! Replicate messages round-trip, and arbitrary bytes decode or fail without a panic.
 
 use proptest::prelude::*;
+use quire_protocol::archive::DeletedTimes;
 use quire_protocol::frame::Chain;
 use quire_protocol::replicate::{Follow, FollowerMessage, LeaderMessage, Progress};
 use quire_protocol::stream::{Frames, StreamError};
-use quire_protocol::{ErrorCode, LeaderEpoch, Offset, limits};
+use quire_protocol::{ErrorCode, LeaderEpoch, Offset, Timestamp, limits};
 
 use crate::streams::any_partition;
 
@@ -43,7 +44,7 @@ fn any_follower_message() -> impl Strategy<Value = FollowerMessage> {
 fn any_leader_message() -> impl Strategy<Value = LeaderMessage> {
     let offsets = (any_offset(), any_offset(), any_offset());
     let code = proptest::sample::select(ErrorCode::ALL.to_vec());
-    (any::<[u32; 2]>(), offsets, 1..=Frames::LENGTH_MAX as u32, code, 0..9).prop_map(
+    (any::<[u32; 2]>(), offsets, 1..=Frames::LENGTH_MAX as u32, code, 0..10).prop_map(
         |([slot, epoch], (from, high_watermark, log_start), length, code, which)| match which {
             0 => LeaderMessage::Accepted { slot, from, high_watermark, log_start },
             1 => LeaderMessage::Diverging { slot, epoch: LeaderEpoch(epoch), end: from },
@@ -53,6 +54,10 @@ fn any_leader_message() -> impl Strategy<Value = LeaderMessage> {
             5 => LeaderMessage::Tombstones { slot, end: from },
             6 => LeaderMessage::Markers { slot, end: from },
             7 => LeaderMessage::Removals { slot, removed_to: from, compacted_to: high_watermark },
+            8 => LeaderMessage::Deleted {
+                slot,
+                times: DeletedTimes { end: from, highest: Timestamp(log_start.0 as i64 - 1) },
+            },
             _ => LeaderMessage::Chain { slot, end: from, chain: Chain([epoch as u8; 32]) },
         },
     )

@@ -401,6 +401,53 @@ fn a_trim_of_archived_records_is_reported_for_exactly_their_times() {
     assert_eq!([40, 50, 51].map(is_reported), [true, true, false]);
 }
 
+/// The deleted records are hours later than the remaining ones, so no estimate from those would do.
+#[test]
+#[ignore = "slow; the gate runs it in cli-tests"]
+fn a_new_replica_reports_deleted_records_for_the_same_times_as_its_leader() {
+    const HOUR_MS: i64 = 3_600_000;
+    let data = Home::new();
+    let flags = ["--data", path(data.path()), "--brokers", "3"];
+    let Rig { dev, runtime, client } = Rig::start(&flags);
+    let run = |line: &str| dev.home.stdout(&words(line));
+    let start = time::now().0 - 10 * HOUR_MS;
+    let reports = |home: &Home, topic: &str| {
+        [5 * HOUR_MS, 5 * HOUR_MS + 1].map(|from| {
+            let line = format!("consume {topic} --from {} --no-follow", time::show(Timestamp(start + from)));
+            let output = home.quire(&words(&line)).output().expect("it runs");
+            assert!(output.status.success() || text(&output.stderr).contains("were deleted"), "{output:?}");
+            !output.status.success()
+        })
+    };
+
+    // A trim deletes whole segments of the first topic. In the second one, the new log starts inside a segment.
+    let topics = [("segments", 60_000), ("records", 10)];
+    let producer = runtime.block_on(async { client.producer().build() });
+    for (topic, bytes) in topics {
+        run(&format!("topic create {topic} --partitions 1 --replicas 1 -c segment.bytes=65536"));
+        for time in [HOUR_MS, 5 * HOUR_MS, 0, 6 * HOUR_MS] {
+            let record = Record::new("key", vec![b'x'; bytes]).with_timestamp(Timestamp(start + time));
+            runtime.block_on(async { producer.send(topic, record).await }).expect("it is acknowledged");
+        }
+        run(&format!("topic trim {topic} --before 2 --yes"));
+        assert_eq!(reports(&dev.home, topic), [true, false], "{topic}");
+
+        let leader = || {
+            let described = run(&format!("topic describe {topic} --json"));
+            serde_json::from_str::<Value>(&described).expect("one object")["partitions"][0]["leader"].as_u64()
+        };
+        let other = leader().expect("it has a leader") % 3 + 1;
+        run(&format!("topic reassign {topic} 0 --replicas {other}"));
+        block_until("the new replica leads", || leader() == Some(other));
+        assert_eq!(reports(&dev.home, topic), [true, false], "{topic}, after the move");
+    }
+
+    let dev = Dev::start_in(dev.stop().0, &flags);
+    for (topic, _) in topics {
+        assert_eq!(reports(&dev.home, topic), [true, false], "{topic}, after a restart");
+    }
+}
+
 #[test]
 fn timestamps_beyond_the_limits_are_refused() {
     let dev = Dev::with_partitions("t", "1");

@@ -279,6 +279,11 @@ impl FollowerRole {
             LeaderMessage::Chain { end, chain, .. } => self.compare_chain_hash(core, now, end, chain),
             LeaderMessage::Tombstones { end, .. } => self.tombstones_to = end,
             LeaderMessage::Markers { end, .. } => core.log.allow_marker_removal(end),
+            // A follower that resets its log sends another request afterwards.
+            LeaderMessage::Deleted { times, .. } if self.follower.is_fetching() => {
+                core.log.inherit_deleted_times(times)
+            }
+            LeaderMessage::Deleted { .. } => {}
             LeaderMessage::Refused { code, .. } => {
                 tracing::debug!(partition = %core.shared, leader = %self.leader, %code, "not followed for now");
                 self.forget_request();

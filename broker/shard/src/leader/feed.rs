@@ -3,7 +3,7 @@
 //! [`Feed`] empties the stream's mailbox and returns the next message to send or read to run. [`Requests`]
 //! turns the follower's messages into events for the shards.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -192,6 +192,22 @@ impl ChainLookup {
     }
 }
 
+/// A lookup of the highest deleted timestamp, which may block on the disk.
+#[derive(Debug)]
+pub struct DeletedTimesLookup {
+    slot: u32,
+    reader: LogReader,
+}
+
+impl DeletedTimesLookup {
+    /// Returns the message for the follower, if the timestamps are known. Blocks on the disk.
+    pub fn run(self) -> Option<LeaderMessage> {
+        // The reads of frames and the scrubber report a damaged segment.
+        let times = self.reader.deleted_times().ok().flatten()?;
+        Some(LeaderMessage::Deleted { slot: self.slot, times })
+    }
+}
+
 /// The sending position in one partition.
 #[derive(Debug)]
 struct Cursor {
@@ -231,6 +247,8 @@ pub struct Feed {
     cold_queue: VecDeque<u32>,
     /// The stream's number for the partition whose log hash was last sent to the follower.
     last_chain_slot: u32,
+    /// The accepted slots whose logs have deleted records, until their timestamps are looked up.
+    deleted_slots: BTreeSet<u32>,
 }
 
 impl Feed {
@@ -249,6 +267,7 @@ impl Feed {
             is_evicted: false,
             cold_queue: VecDeque::new(),
             last_chain_slot: 0,
+            deleted_slots: BTreeSet::new(),
         }
     }
 
@@ -356,6 +375,12 @@ impl Feed {
         self.cursors.contains_key(&slot).then_some(LeaderMessage::Chain { slot, end, chain })
     }
 
+    /// Returns the next lookup of deleted timestamps. A follower whose log starts at the leader's log start has never seen those records.
+    pub fn next_deleted_times(&mut self) -> Option<DeletedTimesLookup> {
+        let slot = self.deleted_slots.pop_first()?;
+        Some(DeletedTimesLookup { slot, reader: self.cursors[&slot].handle.reader().clone() })
+    }
+
     fn on_message(&mut self, answer: SlotMessage, find: impl Fn(TopicPartition) -> Option<PartitionHandle>) {
         let SlotMessage { partition, leader_epoch, message } = answer;
         let slot = message.slot();
@@ -380,6 +405,7 @@ impl Feed {
         };
         if let Some(earlier) = self.slots.insert(slot, partition) {
             self.cursors.remove(&earlier);
+            self.deleted_slots.remove(&earlier);
         }
         let cursor = Cursor {
             leader_epoch,
@@ -391,6 +417,9 @@ impl Feed {
             is_reading: false,
         };
         self.cursors.insert(slot, cursor);
+        if log_start > Offset::ZERO {
+            self.deleted_slots.insert(slot);
+        }
         self.answers.push_back(message);
         self.enqueue(slot);
     }
@@ -398,6 +427,7 @@ impl Feed {
     fn remove_slot(&mut self, slot: u32) {
         self.early_credit.remove(&slot);
         self.cursors.remove(&slot);
+        self.deleted_slots.remove(&slot);
         self.slots.remove(slot);
     }
 

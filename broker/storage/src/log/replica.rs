@@ -4,6 +4,7 @@ use std::io::IoSlice;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quire_protocol::archive::DeletedTimes;
 use quire_protocol::batch;
 use quire_protocol::frame::{Chain, FrameHeader};
 use quire_protocol::ids::Offset;
@@ -234,6 +235,21 @@ impl Log {
         assert!(self.starts_inside(&frame), "the frame holds the start of an empty log");
         self.restart_at(self.start_offset());
         self.maintenance.due.first_frame = Some(frame);
+    }
+
+    /// Adds the leader's bound on the timestamps of deleted records to this log's, which may lack the records from before it joined.
+    pub fn inherit_deleted_times(&mut self, times: DeletedTimes) {
+        let first = self.shared.segments().first().map_or(self.start_offset(), |first| first.base_offset());
+        let own = self.shared.deleted_times();
+        // A leader that is ahead includes records which this log still has. That is better only than no bound at all.
+        if first == Offset::ZERO || times.end < first || (own.is_some() && times.end > self.start_offset()) {
+            return;
+        }
+
+        if own.is_none_or(|own| own.highest < times.highest) {
+            self.shared.set_deleted_times(Some(times));
+            self.maintenance.due.insert(DueJob::Checkpoint);
+        }
     }
 
     /// Schedules moving the log start to `to`, and deleting the whole segments below it. The log start stops at the last stable offset.

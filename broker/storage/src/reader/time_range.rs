@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quire_protocol::TimeRange;
+use quire_protocol::archive::DeletedTimes;
 use quire_protocol::batch::{BatchHeader, Records};
 use quire_protocol::frame;
 use quire_protocol::ids::{Offset, Timestamp};
@@ -13,6 +14,7 @@ use super::{LogReader, Residency, Result, SegmentView};
 use crate::error::ReadError;
 use crate::frames::{FrameCursor, WalkError};
 use crate::segment::Segment;
+use crate::shared::highest_plausible_timestamp;
 use crate::timestamps::Spans;
 
 const READ_CHUNK_BYTES: u64 = 256 * 1024;
@@ -47,24 +49,51 @@ impl LogReader {
         Ok(None)
     }
 
-    /// Returns whether a record before the log start had this timestamp or a later one. `None` if that is unknown, because another
-    /// replica or an earlier release has deleted the records. Blocks on the disk.
+    /// Returns whether a record before the log start had this timestamp or a later one. `None` if that is unknown, because a
+    /// mirror's source or an earlier release has deleted the records. Blocks on the disk.
     ///
     /// # Errors
     /// If the first segment is damaged or unreadable.
     pub fn has_deleted_since(&self, time: Timestamp) -> Result<Option<bool>> {
         let segments = self.shared.segments();
         let log_start = self.log_start();
-        let Some(first) = segments.first() else { return Ok((log_start == Offset::ZERO).then_some(false)) };
         let in_segments = self.shared.deleted_times().map(|deleted| deleted.highest >= time);
-        if first.base_offset() >= log_start {
+        let Some(first) = segments.first().filter(|first| first.base_offset() < log_start) else {
             return Ok(if log_start == Offset::ZERO { Some(false) } else { in_segments });
-        }
+        };
 
         // A trim leaves its newest records in the first segment.
         let view = SegmentView::new(&self.shared, first, Residency::Any)?;
         let found = view.first_at_time(time, first.base_offset(), Offset::MAX)?;
         Ok(Some(in_segments == Some(true) || found.is_some_and(|(offset, _)| offset < log_start)))
+    }
+
+    /// Returns the log start, and the highest timestamp for which [`LogReader::has_deleted_since`] is true. `None` if that is unknown.
+    /// Blocks on the disk.
+    ///
+    /// # Errors
+    /// If the first segment is damaged or unreadable.
+    pub fn deleted_times(&self) -> Result<Option<DeletedTimes>> {
+        let end = self.log_start();
+        // In this order, the bound covers every segment that retention drops in between.
+        let segments = self.shared.segments();
+        let in_segments = self.shared.deleted_times();
+        let Some(first) = segments.first().filter(|first| first.base_offset() < end) else {
+            return Ok(in_segments);
+        };
+
+        // A binary search, in which each step uses the time index. Reading all trimmed records could take a whole segment.
+        let mut low = in_segments.map_or(Timestamp::NONE, |deleted| deleted.highest).0;
+        let mut high = highest_plausible_timestamp(first).0;
+        while low < high {
+            let middle = low.midpoint(high).max(low + 1);
+            if self.has_deleted_since(Timestamp(middle))? == Some(true) {
+                low = middle;
+            } else {
+                high = middle - 1;
+            }
+        }
+        Ok(Some(DeletedTimes { end, highest: Timestamp(low) }))
     }
 
     fn end_of_times_in(

@@ -22,6 +22,8 @@ pub enum Feature {
     DeadLetterOrigins,
     /// Events that name partitions. An older controller would show the names to users who may not describe the topics.
     EventPartitions,
+    /// Leaders send the timestamps of deleted records to their followers. An older follower would close its stream.
+    DeletedTimes,
 }
 
 impl Level {
@@ -41,7 +43,7 @@ impl Feature {
     /// Returns the lowest level that has this feature.
     pub fn level(self) -> Level {
         match self {
-            Feature::DeadLetterOrigins | Feature::EventPartitions => Level(7),
+            Feature::DeadLetterOrigins | Feature::EventPartitions | Feature::DeletedTimes => Level(7),
         }
     }
 }

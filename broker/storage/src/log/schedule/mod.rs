@@ -712,6 +712,10 @@ impl Log {
                 let reason = self.maintenance.retention_reason.unwrap_or(RetentionReason::LogStart);
                 completed.retained = (from < to).then_some(DeletedRange { from, to, reason });
                 self.shared.drop_segments(removed, manifest.log_start);
+                // The checkpoint stores the highest timestamp of the deleted segments.
+                if removed > 0 {
+                    self.maintenance.due.insert(DueJob::Checkpoint);
+                }
                 self.forget_aborted_before(manifest.log_start);
                 if self.epochs.forget_before(manifest.log_start) {
                     self.shared.publish_epochs(&self.epochs);
