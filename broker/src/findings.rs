@@ -87,6 +87,11 @@ impl Findings {
         });
     }
 
+    /// Waits until no event is queued for the metadata. Call it before removing an event's evidence, or a crash would lose the event.
+    pub(crate) async fn wait_until_stored(&self) {
+        self.unstored.subscribe().wait_for(Vec::is_empty).await.expect("the sender is here");
+    }
+
     pub(crate) fn of(&self, reporter: Reporter) -> Vec<Finding> {
         lock(&self.conditions).get(&reporter).cloned().unwrap_or_default()
     }

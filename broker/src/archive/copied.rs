@@ -23,12 +23,12 @@ const RESPONSE_TIME_MAX: Duration = Duration::from_secs(3);
 
 /// Reports the copy until it has taken over.
 pub(super) async fn run(archive: Arc<Archive>, mut stopping: Stopping) {
-    if archive.mark.is_copy() && archive.cluster.metadata.image().archive().is_none() {
-        return archive.take_over().await;
-    }
-
     let findings = &archive.cluster.findings;
     let watching = async {
+        if archive.mark.is_copy() && archive.cluster.metadata.image().archive().is_none() {
+            return archive.take_over().await;
+        }
+
         while archive.is_read_only() {
             if archive.has_joined_originals().await {
                 archive.take_over().await;
@@ -58,6 +58,8 @@ impl Archive {
     }
 
     pub(super) async fn take_over(&self) {
+        // The next start would not raise the event about copied transactions again, so the event must be stored first.
+        self.cluster.findings.wait_until_stored().await;
         let mark = self.mark.clone();
         blocking(move || mark.make_original()).await;
         self.cluster.findings.report(Reporter::CopiedArchive, Vec::new());

@@ -3,22 +3,25 @@
 //! A running broker keeps an empty file that is named after the machine's boot and the directory's volume. If only the process dies,
 //! the next one finds the same name, and the page cache has every write. Another name means a power loss, or a snapshot of a running
 //! broker. The logs cannot show which: lost records look like records that were never written.
+//!
+//! A second empty file stays until the metadata have the event, so that a broker which ends before that reports it at its next start.
 
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use quire_base::tasks::blocking;
 use quire_engine::controller::{Feature, Image};
-use quire_host::metadata_log::Metadata;
-use quire_protocol::{BrokerId, TRANSACTIONS_TOPIC};
+use quire_protocol::{BrokerId, PartitionIndex, TRANSACTIONS_TOPIC};
 use quire_storage::disk::{Disk, OpenMode};
 
-use crate::cluster::ClusterView;
+use crate::cluster::Cluster;
 use crate::findings::{Finding, PARTITION_LIST_START, list_partitions};
 use crate::health_checks::Check;
 use crate::process;
 
 const PREFIX: &str = "running-";
+const UNREPORTED: &str = "running-unreported";
 
 /// How the previous broker on a data directory ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -31,23 +34,39 @@ pub(super) enum LastRun {
 }
 
 /// The file of a running broker. Its methods block, and never fail, because a broker must start and stop on a full disk too.
+#[derive(Clone)]
 pub(super) struct RunMark {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     pub(super) last_run: LastRun,
+    /// Whether this start, or one that ended too early, must raise the event.
+    is_unreported: bool,
+}
+
+/// The facts about a start that decide whether it raises the event.
+#[derive(Clone, Copy)]
+pub(super) struct Start {
+    /// The directory is already known to be a copy.
+    pub(super) is_copy: bool,
+    /// See [`leads_at_once`].
+    pub(super) leads_at_once: bool,
 }
 
 impl RunMark {
-    /// Replaces the previous broker's mark. `is_copy` says whether the directory is already known to be a copy.
-    pub(super) fn create(disk: Arc<dyn Disk>, dir: &Path, is_copy: bool) -> RunMark {
+    /// Replaces the previous broker's mark.
+    pub(super) fn create(disk: Arc<dyn Disk>, dir: &Path, start: Start) -> RunMark {
         let id = process::page_cache_id(dir);
         let name = format!("{PREFIX}{}", id.as_deref().unwrap_or("unknown"));
-        let mut mark = RunMark { disk, dir: dir.to_owned(), last_run: LastRun::Stopped };
-        mark.last_run = match &mark.names()[..] {
+        let mut mark =
+            RunMark { disk, dir: dir.to_owned(), last_run: LastRun::Stopped, is_unreported: false };
+        let names = mark.names();
+        mark.last_run = match &names[..] {
             [] => LastRun::Stopped,
-            [found] if *found == name && id.is_some() && !is_copy => LastRun::Killed,
+            [found] if *found == name && id.is_some() && !start.is_copy => LastRun::Killed,
             _ => LastRun::PowerLossOrCopy,
         };
+        mark.is_unreported = names.iter().any(|name| name == UNREPORTED)
+            || (mark.last_run == LastRun::PowerLossOrCopy && start.leads_at_once);
 
         if let Err(error) = mark.store(&name) {
             tracing::warn!(%error, "the next start may not report a power loss");
@@ -56,30 +75,50 @@ impl RunMark {
     }
 
     pub(super) fn remove(self) {
-        if let Err(error) = self.remove_all_except(None) {
+        if let Err(error) = self.remove_where(|name| name != UNREPORTED) {
             tracing::debug!(%error, "the next start may report a power loss");
         }
     }
 
-    /// Raises the event. Call it when the broker has just been unfenced, and so leads only where no replica was in sync.
-    pub(super) fn report(&self, cluster: &ClusterView) {
-        if self.last_run != LastRun::PowerLossOrCopy {
+    /// Raises the event if one is due. `image` is the one from which the start was judged.
+    pub(super) fn report(&self, cluster: &mut Cluster, image: &Image) {
+        if !self.is_unreported {
             return;
         }
-        if let Some(finding) = describe(&Metadata::image(&cluster.metadata), cluster.broker) {
-            cluster.findings.raise(finding.into_event(cluster.broker));
+
+        let broker = cluster.view.broker;
+        let findings = cluster.view.findings.clone();
+        findings.raise(describe(image, broker).into_event(broker));
+        let mark = self.clone();
+        cluster.spawn(async move {
+            findings.wait_until_stored().await;
+            blocking(move || mark.on_reported()).await;
+        });
+    }
+
+    fn on_reported(&self) {
+        if let Err(error) = self.remove_where(|name| name == UNREPORTED) {
+            tracing::debug!(%error, "the next start may report a power loss again");
         }
     }
 
-    fn store(&self, name: &str) -> io::Result<()> {
+    fn store(&self, own: &str) -> io::Result<()> {
+        if self.is_unreported {
+            self.create_file(UNREPORTED)?;
+        }
+        self.create_file(own)?;
+        self.remove_where(|name| name != own && name != UNREPORTED)
+    }
+
+    fn create_file(&self, name: &str) -> io::Result<()> {
         match self.disk.open(&self.dir.join(name), OpenMode::CreateNew) {
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),
-            _ => self.remove_all_except(Some(name)),
+            _ => Ok(()),
         }
     }
 
-    fn remove_all_except(&self, kept: Option<&str>) -> io::Result<()> {
-        for name in self.names().iter().filter(|name| Some(name.as_str()) != kept) {
+    fn remove_where(&self, is_removed: impl Fn(&str) -> bool) -> io::Result<()> {
+        for name in self.names().iter().filter(|name| is_removed(name)) {
             self.disk.remove(&self.dir.join(name))?;
         }
         self.disk.sync_dir(&self.dir)
@@ -92,8 +131,13 @@ impl RunMark {
     }
 }
 
-/// `None` if the broker catches up with other leaders in all its partitions.
-fn describe(image: &Image, broker: BrokerId) -> Option<Finding> {
+/// Returns whether the broker has a partition in which it does not catch up with another leader. The broker must just have been
+/// unfenced, so that it leads only where no replica was in sync.
+pub(super) fn leads_at_once(image: &Image, broker: BrokerId) -> bool {
+    !affected_partitions(image, broker).is_empty()
+}
+
+fn affected_partitions(image: &Image, broker: BrokerId) -> Vec<(&str, PartitionIndex)> {
     let mut affected = Vec::new();
     for topic in image.replicated_topics() {
         let led = topic
@@ -102,10 +146,13 @@ fn describe(image: &Image, broker: BrokerId) -> Option<Finding> {
             .filter(|partition| partition.leader == Some(broker) || partition.replicas == [broker]);
         affected.extend(led.map(|partition| (&*topic.name, partition.index)));
     }
-    let count = affected.len();
-    if count == 0 {
-        return None;
-    }
+    affected
+}
+
+fn describe(image: &Image, broker: BrokerId) -> Finding {
+    // If an earlier start has not stored the event, other brokers may lead its partitions by now.
+    let affected = affected_partitions(image, broker);
+    let count = if affected.is_empty() { "some".to_owned() } else { affected.len().to_string() };
 
     let mut detail = format!(
         "no other replica was in sync in {count} of its partitions; their last acknowledged records can be missing if the disk damaged \
@@ -117,22 +164,48 @@ fn describe(image: &Image, broker: BrokerId) -> Option<Finding> {
     if image.archive().is_some() {
         detail += "; if this is a snapshot of a cluster that still exists, stop it and remove its [archive] section";
     }
-    if image.supports(Feature::EventPartitions) {
+    if image.supports(Feature::EventPartitions) && !affected.is_empty() {
         detail += &format!("{PARTITION_LIST_START}{}", list_partitions(affected));
     }
-    Some(Finding {
+    Finding {
         summary: format!("broker {broker} has started after a power loss or from a copy"),
         detail: detail.into(),
         check: Check::PowerLossOrCopy,
-    })
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use quire_engine::controller::{CreateTopic, RegisterBroker, Request};
+    use quire_host::metadata_log::Metadata;
     use quire_shard::testing::SharedMetadata;
+    use quire_storage::disk::OsDisk;
 
     use super::*;
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn every_start_finds_a_power_loss_until_its_event_is_stored() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let start = |leads_at_once| {
+            RunMark::create(Arc::new(OsDisk), dir.path(), Start { is_copy: false, leads_at_once })
+        };
+        let lose_power =
+            || std::fs::write(dir.path().join("running-in-an-earlier-boot"), "").expect("it is written");
+        lose_power();
+        assert!(!start(false).is_unreported && !start(true).is_unreported, "the first start has caught up");
+
+        lose_power();
+        assert!(start(true).is_unreported);
+        let after_a_crash = start(false);
+        assert!(after_a_crash.is_unreported);
+        after_a_crash.remove();
+        let after_a_stop = start(false);
+        assert!(after_a_stop.is_unreported);
+
+        after_a_stop.on_reported();
+        assert!(!start(true).is_unreported);
+    }
 
     #[test]
     fn only_a_broker_that_leads_without_catching_up_warns() {
@@ -148,7 +221,7 @@ mod tests {
             };
             apply(Request::RegisterBroker(registration));
             apply(Request::UnfenceBroker { broker, epoch: epoch.into() });
-            describe(&metadata.image(), broker).is_some()
+            leads_at_once(&metadata.image(), broker)
         };
         assert!(!start(BrokerId(1), 1) && !start(BrokerId(2), 1));
         apply(Request::CreateTopic(CreateTopic {

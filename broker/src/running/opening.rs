@@ -18,7 +18,7 @@ use super::disk_space::{Reserve, SpaceMonitor};
 use super::error::StartError;
 use super::features::{self, EarlyFeatures};
 use super::journal::OpenJournal;
-use super::last_run::{LastRun, RunMark};
+use super::last_run::{LastRun, RunMark, Start, leads_at_once};
 use super::{dropped_records, events, unreadable_logs};
 use crate::cluster::{Cluster, ClusterOptions, refuse_old_cluster};
 use crate::config::{Config, HostPort};
@@ -147,12 +147,14 @@ impl LogOpener<'_> {
         journal.report_loss(&mut cluster).await;
         let disk = Arc::clone(&self.disk);
         let dir = self.settings.broker.data_dir.clone();
+        let image = Metadata::image(&cluster.view.metadata);
+        let leads_at_once = leads_at_once(&image, broker);
         let (run, mark) = blocking(move || {
             let mark = DirectoryMark::open(Arc::clone(&disk), &dir);
-            (RunMark::create(disk, &dir, mark.is_copy()), Arc::new(mark))
+            (RunMark::create(disk, &dir, Start { is_copy: mark.is_copy(), leads_at_once }), Arc::new(mark))
         })
         .await;
-        run.report(&cluster.view);
+        run.report(&mut cluster, &image);
         cluster.spawn(events::store_events(cluster.view.clone()));
         cluster.spawn(unreadable_logs::report(cluster.view.clone(), partitions.clone()));
         if run.last_run != LastRun::Stopped {

@@ -156,9 +156,7 @@ impl Term {
         if self.loaded.is_none() && self.catalogs.may_try(now()) {
             match CatalogWriter::load(archive, self.term).await {
                 Ok(writer) => {
-                    if writer.has_foreign_catalog() {
-                        report_takeover(archive);
-                    }
+                    let has_foreign_catalog = writer.has_foreign_catalog();
                     let schedule = PointSchedule::new(
                         writer.latest_point(),
                         archive.upload_limits.interval_min,
@@ -166,6 +164,12 @@ impl Term {
                     );
                     lock(&archive.catalog_state.stored).note_times(&writer);
                     (self.loaded, self.catalogs) = (Some((writer, schedule)), CatalogTimer::default());
+
+                    // The next catalog hides the foreign one, so the event is stored first. The ownership may change during that wait.
+                    if has_foreign_catalog {
+                        report_takeover(archive);
+                        return archive.cluster.findings.wait_until_stored().await;
+                    }
                 }
                 Err(error) => self.catalogs.on_failure(now(), &error),
             }
