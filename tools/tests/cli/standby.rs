@@ -337,6 +337,21 @@ fn a_dead_letter_topic_that_is_made_in_advance_on_a_standby_is_guarded() {
 
 #[test]
 #[ignore = "slow; the gate runs it in cli-tests"]
+fn a_share_group_has_its_settings_as_soon_as_it_exists_on_the_standby() {
+    let (primary, standby) = Site::pair();
+    primary.run("acl add anonymous describe-configs --all-groups");
+    primary.produce("t", 0..1);
+    standby.run("mirror start old --all");
+    for group in ["first", "second"] {
+        primary.run(&format!("group reset {group} --share --topic t --to 0"));
+        standby.await_output("group list", group);
+        let settings = format!("group config {group}");
+        assert_eq!(standby.json(&settings, 0), primary.json(&settings, 0));
+    }
+}
+
+#[test]
+#[ignore = "slow; the gate runs it in cli-tests"]
 fn a_share_group_loses_a_copied_setting_and_keeps_its_own() {
     let (primary, standby) = Site::pair();
     primary.run("acl add anonymous describe-configs --all-groups");

@@ -19,6 +19,7 @@ use super::changes::{OffsetsByGroup, changed_offsets};
 use super::snapshot::{Purpose, Snapshot};
 use super::{GroupCopier, LastRound};
 use crate::coordinator::topic::{ensure_offsets_topic, partition_of};
+use crate::mirror::source::Source;
 use crate::peers::PeerError;
 
 /// Why the groups did not get the released offsets. The next round tries again.
@@ -42,7 +43,7 @@ impl GroupCopier {
     /// Writes the changes among the offsets that the controller has released for these topics.
     pub(super) async fn copy_from_points(
         &self,
-        source: &str,
+        source: &Source,
         topics: Vec<Arc<Topic>>,
     ) -> Result<LastRound, PointOffsetsError> {
         let metadata = &self.mirrors.cluster.metadata;
@@ -54,7 +55,7 @@ impl GroupCopier {
             ..Snapshot::new(Purpose::Follow, topics)
         };
         let response =
-            self.ask_controller(source, snapshot.led.keys().map(|index| index.0).collect()).await?;
+            self.ask_controller(source.name(), snapshot.led.keys().map(|index| index.0).collect()).await?;
         let mut cut = Message::decode(response.cut)
             .ok()
             .and_then(Cut::from_stored)
@@ -72,11 +73,15 @@ impl GroupCopier {
         let complete_at =
             taken_at.values().copied().min().filter(|_| taken_at.len() == snapshot.topics.len());
 
+        snapshot.add_offsets_of(&cut);
+        self.copy_settings_of_new_groups(source, &mut snapshot).await;
+
         let written = self.written.lock().await;
         if snapshot.led != self.led_partitions(&metadata.image()) {
             return Err(PointOffsetsError::CoordinatorMoved);
         }
-        snapshot.add_point(&cut, self.coordinators.inspect_all(Groups::copied_offsets).await.collect_map());
+        snapshot
+            .add_removals(&cut, self.coordinators.inspect_all(Groups::copied_offsets).await.collect_map());
         let limit = |id: TopicPartition| {
             // A planned promotion has read newer offsets from the source.
             taken_at.get(&id.topic).filter(|at| written.get(&id.topic) <= Some(at))?;
@@ -155,13 +160,18 @@ impl GroupCopier {
 }
 
 impl Snapshot {
-    /// Takes a point's offsets, and removes the `stored` ones that it lacks.
-    fn add_point(&mut self, cut: &Cut, stored: OffsetsByGroup) {
+    /// Removes the `stored` offsets that a point lacks.
+    fn add_removals(&mut self, cut: &Cut, stored: OffsetsByGroup) {
         let topics = cut.topics();
         for (group, offsets) in stored {
-            let removed = offsets.into_keys().filter(|id| topics.contains(&id.topic)).map(|id| (id, None));
-            self.groups.insert(group, removed.collect_map());
+            let wanted = self.groups.entry(group).or_default();
+            for id in offsets.into_keys().filter(|id| topics.contains(&id.topic)) {
+                wanted.entry(id).or_insert(None);
+            }
         }
+    }
+
+    fn add_offsets_of(&mut self, cut: &Cut) {
         for (name, group) in cut.groups.iter().filter(|(name, _)| group_name::check_len(name).is_ok()) {
             let offsets = group.offsets.iter().filter(|(_, it)| it.negative.is_none());
             let offsets = offsets.map(|(id, it)| {

@@ -155,7 +155,7 @@ impl GroupCopier {
                     self.copy_once(source, topics, &mut missing).await.map(Snapshot::into_round)
                 }
                 RoundKind::Points => {
-                    self.copy_from_points(source.name(), topics).await.map_err(|error| error.to_string())
+                    self.copy_from_points(source, topics).await.map_err(|error| error.to_string())
                 }
                 RoundKind::ShareSettings => {
                     let warnings = self.copy_share_settings(source, &topics).await;
@@ -193,6 +193,7 @@ impl GroupCopier {
             missing.retain(|id, _| snapshot.topics.contains_key(&id.topic));
             self.remove_reached(source, &snapshot, missing).await;
         } else {
+            self.copy_settings_of_new_groups(source, &mut snapshot).await;
             *missing = self.wait_for_records(source, &snapshot).await?;
             self.write(&mut snapshot).await;
         }

@@ -12,6 +12,7 @@ use quire_host::metadata_log::{Metadata, ProposeError};
 use quire_protocol::CollectBTree;
 
 use super::GroupCopier;
+use super::snapshot::Snapshot;
 use crate::mirror::source::{GroupNotes, Source, explain};
 
 impl GroupCopier {
@@ -24,9 +25,36 @@ impl GroupCopier {
         let ids = topics.iter().map(|topic| topic.id).collect_set();
         let starts = self.coordinators.inspect_all(Groups::copied_share_starts).await;
         let groups = starts.iter().filter(|(_, starts)| starts.keys().any(|id| ids.contains(&id.topic)));
-        let groups = Vec::from_iter(groups.map(|(group, _)| group.to_string()));
+        self.copy_settings_of(source, &Vec::from_iter(groups.map(|(group, _)| group.to_string()))).await
+    }
+
+    /// Copies the settings of the share groups that these offsets are about to create. After a failover, a group without its settings
+    /// would drop failed records. If the source is lost, the offsets are still written, because a new group could skip all records.
+    pub(super) async fn copy_settings_of_new_groups(&self, source: &Source, snapshot: &mut Snapshot) {
+        let has_offsets = |group: &&Arc<str>| {
+            snapshot.groups.get(*group).is_some_and(|it| it.values().any(Option::is_some))
+        };
+        let mut new = snapshot.share_groups.iter().filter(has_offsets).cloned().collect_set();
+        if new.is_empty() {
+            return;
+        }
+        for group in self.coordinators.inspect_all(|groups| groups.ids().cloned().collect()).await {
+            new.remove(&group);
+        }
+        if new.is_empty() {
+            return;
+        }
+
+        match self.copy_settings_of(source, &Vec::from_iter(new.iter().map(|group| group.to_string()))).await
+        {
+            Ok(warnings) => snapshot.warnings.extend(warnings),
+            Err(error) => _ = snapshot.error.get_or_insert(error),
+        }
+    }
+
+    async fn copy_settings_of(&self, source: &Source, groups: &[String]) -> Result<Vec<String>, String> {
         let mut warnings = Vec::new();
-        for (group, settings) in source.group_settings(&groups).await.map_err(|error| error.to_string())? {
+        for (group, settings) in source.group_settings(groups).await.map_err(|error| error.to_string())? {
             let problems = match settings {
                 Ok(settings) => self.apply_settings(source, &group, settings).await?,
                 Err(error) => {
