@@ -237,3 +237,24 @@ fn a_run_waits_for_a_broker_and_adds_replicas_before_their_minimum() {
     let (_, error) = apply(&three.home, "topics = [{ name = 't', replicas = 3 }]", "", 1);
     assert!(error.contains("replicas 4 -> 3   ! may lose records"), "{error}");
 }
+
+#[test]
+fn a_user_whose_role_changes_from_member_to_join_may_reset_the_group() {
+    let dev = Dev::with_topic("orders");
+    let home = &dev.home;
+    let give = |role: &str| {
+        let file = format!("users = [{{ name = 'billing', may = ['consume:orders', '{role}:billing'] }}]");
+        apply(home, &file, "", 0);
+    };
+    give("member");
+    let profile = home.file("billing.toml", "");
+    home.stdout(&["user", "renew", "billing", "--out", path(&profile)]);
+    let reset = format!("group reset billing --topic orders --to 0 --yes --profile {}", path(&profile));
+    let may_reset = || home.quire(&words(&reset)).ok().is_ok();
+    assert!(!may_reset());
+
+    give("join");
+    assert!(may_reset());
+    give("member");
+    assert!(!may_reset());
+}

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use quire_client::Acl;
-use quire_client::acl::AclBinding;
+use quire_client::acl::{AclBinding, Operation, ResourceType};
 use quire_command::advice;
 use quire_command::cluster::users::{operation_name, principal_of};
 use quire_protocol::CollectBTree;
@@ -86,7 +86,8 @@ impl Planner<'_> {
     }
 
     /// Removes the other grants of the declared users, and of the principals that get a grant. Pruning removes those of all principals,
-    /// and also the denials of the `named` ones. Other denials stay, because lifting a denial allows more.
+    /// and also the denials of the `named` ones. Other denials stay, because lifting a denial allows more. Only the denial of a
+    /// removed role `member` goes with that role's grant.
     fn remove_permissions(&mut self, named: &BTreeSet<&str>) {
         let (declared, stored) = (&self.declared.permissions, &self.cluster.permissions);
         let prunes = self.prune.contains(&Prune::Permissions);
@@ -98,11 +99,16 @@ impl Planner<'_> {
         let roles = difference(&stored.acls, &declared.acls, role_key)
             .map(|acl| Change::new(&acl.principal, Request::RemoveRole(acl.clone()), Vec::new()));
         let wanted = declared.bindings.iter().map(entry_key).collect_set();
-        let entries = stored
-            .bindings
-            .iter()
-            .filter(|entry| !wanted.contains(&entry_key(entry)))
-            .filter(|entry| !entry.is_denial() || (prunes && named.contains(principal_of(entry).as_str())))
+        let extra =
+            Vec::from_iter(stored.bindings.iter().filter(|entry| !wanted.contains(&entry_key(entry))));
+        let member_denials = extra.iter().filter_map(|entry| denial_of_member(entry)).collect_set();
+        let entries = extra
+            .into_iter()
+            .filter(|entry| {
+                !entry.is_denial()
+                    || member_denials.contains(*entry)
+                    || (prunes && named.contains(principal_of(entry).as_str()))
+            })
             .map(|entry| Change::new(&principal_of(entry), Request::RemoveEntry(entry.clone()), Vec::new()));
 
         for change in roles.chain(entries) {
@@ -131,6 +137,18 @@ fn difference<'a, T, K: Ord>(
         rest.remove(&key(other));
     }
     rest.into_values()
+}
+
+/// Returns the denial that makes the role `member` out of this grant, if the grant is one to read groups.
+fn denial_of_member(grant: &AclBinding) -> Option<AclBinding> {
+    let reads_groups = (grant.resource_type, grant.operation) == (ResourceType::Group, Operation::Read);
+    if !reads_groups || grant.is_denial() {
+        return None;
+    }
+
+    let mut denial = grant.clone().denied();
+    denial.operation = Operation::Alter;
+    Some(denial)
 }
 
 fn role_key(acl: &Acl) -> (&str, &str, &str) {
