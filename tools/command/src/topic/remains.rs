@@ -8,8 +8,6 @@ use crate::advice;
 use crate::archive;
 use crate::output::one_line;
 
-const JOURNAL_NOTE: &str =
-    "a broker's journal keeps recent records until it overwrites them or stops cleanly";
 const COPIES_NOTE: &str =
     "mirrors, dead letters, and topics that were replayed or restored from it keep their copies";
 const STANDBY_NAMES_NOTE: &str = "if the topic had a former name, or its name is in use again, \
@@ -85,7 +83,7 @@ pub async fn purge(admin: &Admin, name: &str) -> Result<Vec<String>, Error> {
         );
         notes.push(VERSIONS_NOTE.to_owned());
     }
-    notes.extend([JOURNAL_NOTE, COPIES_NOTE].map(str::to_owned));
+    notes.push(COPIES_NOTE.to_owned());
     Ok(notes)
 }
 
