@@ -202,7 +202,8 @@ fn pruning_spares_the_caller_tools_topics_and_the_denials_of_others() {
         permissions = [{ principal = 'u', operation = 'write', topic = 't', host = '0::1/128' }]";
     apply(home, before, "", 0);
     let narrowed = "- permission: u may consume topics that begin with \"t\"\n\
-        - permission: u may read in groups that begin with \"g\"\n";
+        - permission: u may read in groups that begin with \"g\"\n\
+        - permission: u may not reset groups that begin with \"g\"\n";
     assert_eq!(apply(home, after, "--allow-data-loss --dry-run", 0).0, narrowed);
     let pipeline = profile_of(home, "pipeline", "administer");
     let flags = format!("--prune topics,settings,users,permissions,quotas --allow-data-loss {pipeline}");
