@@ -2,7 +2,8 @@
 //!
 //! A new coordinator takes moved partitions away once more, and discards commits until the next fetch. Without an offset, a member that
 //! starts at the end would then skip records. So its first fetch stores a *fetch mark*, and a new coordinator leaves that partition alone.
-//! The mark is the offset −1, which means "no offset" to every client. The first commit replaces the mark, and the end of the hold removes it.
+//! The mark is the offset −1, which means "no offset" to every client. The first commit replaces the mark, and the end of the hold
+//! removes it.
 
 use std::sync::Arc;
 

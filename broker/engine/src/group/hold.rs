@@ -15,7 +15,8 @@
 //!
 //! Each step is one append, so a new coordinator continues from the stored phase. Only if members have got moved partitions back does it
 //! return to `Revoking`, because the log does not say whether they have fetched the new offsets. `hold_timers` decides when a step is due.
-//! `stale_commits` protects the new offsets, `deleted_offsets` a reset that deletes offsets, and `first_offsets` the partitions that have none.
+//! `stale_commits` protects the new offsets, `deleted_offsets` a reset that deletes offsets, and `first_offsets` the partitions that
+//! have none.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
