@@ -86,8 +86,8 @@ impl Planner<'_> {
     }
 
     /// Removes the other grants of the declared users, and of the principals that get a grant. Pruning removes those of all principals,
-    /// and also the denials of the `named` ones. Other denials stay, because lifting a denial allows more. Only the denial of a
-    /// removed role `member` goes with that role's grant.
+    /// and also the denials of the `named` ones. Without pruning, those lose only the denial of a removed role `member`.
+    /// Other denials stay, because lifting a denial allows more.
     fn remove_permissions(&mut self, named: &BTreeSet<&str>) {
         let (declared, stored) = (&self.declared.permissions, &self.cluster.permissions);
         let prunes = self.prune.contains(&Prune::Permissions);
@@ -102,13 +102,12 @@ impl Planner<'_> {
         let extra =
             Vec::from_iter(stored.bindings.iter().filter(|entry| !wanted.contains(&entry_key(entry))));
         let member_denials = extra.iter().filter_map(|entry| denial_of_member(entry)).collect_set();
+        let may_lift = |denial: &AclBinding| {
+            named.contains(principal_of(denial).as_str()) && (prunes || member_denials.contains(denial))
+        };
         let entries = extra
             .into_iter()
-            .filter(|entry| {
-                !entry.is_denial()
-                    || member_denials.contains(*entry)
-                    || (prunes && named.contains(principal_of(entry).as_str()))
-            })
+            .filter(|entry| !entry.is_denial() || may_lift(entry))
             .map(|entry| Change::new(&principal_of(entry), Request::RemoveEntry(entry.clone()), Vec::new()));
 
         for change in roles.chain(entries) {
