@@ -87,6 +87,23 @@ fn the_advice_for_a_taken_name_brings_back_every_record_once() {
 }
 
 #[test]
+fn the_advised_replay_works_if_the_keys_follow_no_partitioner_and_the_partition_counts_differ() {
+    let dev = Dev::with_partitions("t", "5");
+    let keyed = String::from_iter(
+        (0..16).map(|number| format!("{}\n", json!({"key": number.to_string(), "value": "old"}))),
+    );
+    dev.home.run_with_stdin(&words("produce t --partition 2 --input ndjson"), keyed);
+    dev.home.stdout(&words("topic delete t"));
+    dev.create_topic("t", "4");
+    dev.home
+        .run_with_stdin(&words("produce t --input ndjson"), json!({"key": "k", "value": "new"}).to_string());
+
+    let (_, report) = dev.home.output(&words("topic undelete t --set-aside"), 0);
+    paste_twice(&dev, &report, "quire replay");
+    assert_eq!(dev.home.stdout(&words("consume t")).matches("new").count(), 1);
+}
+
+#[test]
 fn the_console_judges_a_groups_offsets_after_the_undeletion_has_moved_it() {
     let dev = Dev::start();
     fill(&dev);

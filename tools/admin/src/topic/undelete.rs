@@ -115,7 +115,7 @@ pub(super) async fn run(client: &Client, args: &UndeleteArgs) -> Result<(), Fail
         output::note(&format!("consumers read the topic only if they subscribe to \"{}\"", topic.name));
         warnings.extend(undeletion::list_groups_behind(&admin, &topic).await);
     }
-    let set_aside = describe_newcomer(&admin, undeleted).await;
+    let set_aside = describe_newcomer(client, undeleted).await;
     if args.output.json {
         let topic = admin.describe_topic(&topic.name).await.unwrap_or(topic);
         return output::print_json(&UndeletedJson { topic: TopicJson::from(&topic), set_aside, warnings })
@@ -215,18 +215,26 @@ async fn taken_name_failure(admin: &Admin, args: &UndeleteArgs, topic: &DeletedT
     failure.hint(format!("to use another name: {}", command(&output::shell_option("--as", &free))))
 }
 
-async fn describe_newcomer(admin: &Admin, undeleted: Option<&UndeletedTopic>) -> Option<Newcomer> {
+async fn describe_newcomer(client: &Client, undeleted: Option<&UndeletedTopic>) -> Option<Newcomer> {
     let undeleted = undeleted?;
     let name = undeleted.set_aside.clone()?;
-    let described = admin.describe_topic_at_leaders(&name).await.ok();
+    let described = client.admin().describe_topic_at_leaders(&name).await.ok();
     let records = described.as_ref().filter(|topic| is_count_known(topic)).map(total_offsets);
     let count = described.as_ref().map_or("an unknown number of records".to_owned(), record_count);
 
     let into = output::shell_option("--into", &undeleted.name);
-    let flags = format!(
+    let mut flags = format!(
         "{into} --flat-out --keep-newer-keys --skip-copied {}",
         undeletion::replay_offsets(undeleted)
     );
+    // The replay asks for a choice if it can neither follow the topic's keys nor keep the partitions.
+    if let (Some(newcomer), Ok(found)) = (&described, client.topic_partitioner(&undeleted.name).await)
+        && found.hash().is_none()
+        && found.partitions() as usize != newcomer.partitions.len()
+    {
+        flags += " --partitioner murmur2";
+    }
+
     // The count lacks the last records if they are not committed yet.
     let has_bytes =
         described.iter().flat_map(|topic| &topic.partitions).any(|partition| partition.size_bytes > 0);
