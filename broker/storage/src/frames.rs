@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use bytes::Bytes;
+use quire_protocol::batch::{self, BatchHeader};
 use quire_protocol::frame::{self, FrameError, FrameHeader, FrameSeed};
 
 /// Bytes read at once when searching for the next intact frame.
@@ -194,4 +195,16 @@ fn magic_positions(bytes: &[u8]) -> impl Iterator<Item = usize> + '_ {
 fn is_zeros(block: &[u8]) -> bool {
     static ZEROS: [u8; ZERO_BLOCK_BYTES] = [0; ZERO_BLOCK_BYTES];
     *block == ZEROS[..block.len()]
+}
+
+/// Returns a checked frame with the flag of compaction, which a frame needs behind a gap or without its records.
+///
+/// A copied batch loses its source's delete horizon, because a horizon in a flagged frame says that the batch is committed.
+pub(crate) fn flag_as_compacted(seed: FrameSeed, header: &FrameHeader, batch: &[u8]) -> Vec<u8> {
+    let mut batch = batch.to_vec();
+    if header.is_copied && !header.is_compacted {
+        batch::clear_delete_horizon(&mut batch);
+    }
+    let parsed = BatchHeader::parse(&batch).expect("the frame was checked");
+    [&header.compacted(seed, &parsed, &batch).encode()[..], &batch].concat()
 }

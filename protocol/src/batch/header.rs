@@ -316,6 +316,15 @@ pub fn mark_transactional(batch: &mut [u8]) {
     add_attributes(batch, ATTRIBUTE_TRANSACTIONAL);
 }
 
+/// Removes a finished batch's delete horizon, and updates its CRC. The records keep their timestamps.
+///
+/// # Panics
+/// If `batch` is shorter than a header.
+pub fn clear_delete_horizon(batch: &mut [u8]) {
+    batch[ATTRIBUTES_AT + 1] &= !(ATTRIBUTE_DELETE_HORIZON as u8);
+    seal(batch);
+}
+
 /// Turns a finished batch into a control batch, which has no sequence number.
 pub(super) fn mark_control(batch: &mut [u8]) {
     batch[RECORD_COUNT_AT - 4..RECORD_COUNT_AT].copy_from_slice(&(-1_i32).to_be_bytes());

@@ -29,8 +29,8 @@ pub use builder::{BatchBuilder, EncodeError};
 pub use compaction::{Compactable, KeyHasher, RecordKey, without_records};
 pub use compression::{Compression, CompressionError};
 pub use header::{
-    BatchError, BatchHeader, CRC_AT, HEADER_LEN, TimestampType, clear_ignored_fields, is_control,
-    is_transactional, mark_transactional, seal, set_append_time, stamp,
+    BatchError, BatchHeader, CRC_AT, HEADER_LEN, TimestampType, clear_delete_horizon, clear_ignored_fields,
+    is_control, is_transactional, mark_transactional, seal, set_append_time, stamp,
 };
 pub use keyed::{KeyedRecord, scan_keyed_records};
 pub use marker::Marker;

@@ -36,8 +36,9 @@ pub struct EndedTransaction {
 impl TransactionTracker {
     /// Applies the next frame of the log, and returns the transaction that it ends.
     ///
-    /// A batch without records opens nothing, because compaction may have removed its marker. A marker ends its producer's transaction
-    /// in any epoch, and has no effect if none is open.
+    /// A batch without records opens nothing, because compaction may have removed its marker. Nor does a batch to which compaction has
+    /// given a delete horizon. It is committed, and a repair can join it with the frames of a replica that has removed it with its marker.
+    /// A marker ends its producer's transaction in any epoch, and has no effect if none is open.
     pub fn apply(&mut self, frame: &FrameHeader, batch: &[u8]) -> Option<EndedTransaction> {
         if !is_transactional(batch) {
             return None;
@@ -46,6 +47,11 @@ impl TransactionTracker {
         if header.is_control {
             return self.end(Marker::parse(&header, batch)?, frame.base_offset);
         }
+        // A copied batch can have its source's horizon, and the promotion of the mirror can still abort it.
+        if frame.is_compacted && header.delete_horizon.is_some() {
+            return None;
+        }
+
         let producer = ProducerIdentity {
             id: ProducerId(header.producer_id.try_into().ok()?),
             epoch: ProducerEpoch(header.producer_epoch.try_into().ok()?),

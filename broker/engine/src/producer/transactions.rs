@@ -79,8 +79,8 @@ impl ProducerBatch {
             return Marker::parse(header, batch).map(ProducerBatch::Marker);
         }
         let numbering = header.numbering().ok()??;
-        // A batch that compaction has emptied opens no transaction, because its marker may have been removed too.
-        Some(match header.is_transactional && header.record_count > 0 {
+        // A batch that compaction has emptied or given a delete horizon opens no transaction, because its marker may be gone.
+        Some(match header.is_transactional && header.record_count > 0 && header.delete_horizon.is_none() {
             true => ProducerBatch::Transactional(numbering),
             false => ProducerBatch::Plain(numbering),
         })

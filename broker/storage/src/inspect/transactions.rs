@@ -23,7 +23,7 @@ pub struct TransactionOutcomes {
 pub struct TransactionSummary {
     /// Markers, also those that end no records.
     pub markers: u64,
-    /// Committed transactions.
+    /// Committed transactions, except those of which compaction has left only batches with a delete horizon.
     pub committed: u64,
     /// Aborted transactions.
     pub aborted: u64,

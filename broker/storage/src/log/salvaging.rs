@@ -5,13 +5,13 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quire_protocol::batch::BatchHeader;
 use quire_protocol::frame;
 use quire_protocol::ids::Offset;
 
 use super::{JobOptions, Log};
 use crate::aside;
 use crate::error::{AppendErrorKind, AppendFramesErrorKind};
+use crate::frames::flag_as_compacted;
 use crate::salvage::{IntactFrame, IntactFrames};
 
 /// Frames are appended and synced in groups of at most this size, or that of a segment (bytes).
@@ -96,9 +96,7 @@ impl Log {
         if intact.header.follows(next) {
             return intact.bytes;
         }
-        let batch = &intact.bytes[frame::HEADER_LEN..];
-        let parsed = BatchHeader::parse(batch).expect("the frame was checked");
-        [&intact.header.compacted(self.shared.seed, &parsed, batch).encode(), batch].concat().into()
+        flag_as_compacted(self.shared.seed, &intact.header, &intact.bytes[frame::HEADER_LEN..]).into()
     }
 
     fn append_synced(&mut self, mut frames: Vec<Bytes>) -> io::Result<()> {

@@ -12,7 +12,7 @@ use super::fill::{Fill, SEALED_LEN};
 use super::holes::{self, Hole, SegmentBytes};
 use super::{DamagedSegment, Scratch, SegmentRepair};
 use crate::disk::{DiskFile, create_fresh};
-use crate::frames::{FrameCursor, FrameSource, WalkError};
+use crate::frames::{FrameCursor, FrameSource, WalkError, flag_as_compacted};
 use crate::index::SegmentIndex;
 use crate::jobs::{Failure, FailureKind, JobContext, MaintenanceDone};
 use crate::manifest::{Manifest, SEGMENT_LEN_MAX, SealedBounds, SegmentFile, SegmentName};
@@ -202,8 +202,7 @@ impl Output {
     }
 
     fn write_compacted(&mut self, header: &FrameHeader, batch: &[u8]) -> io::Result<()> {
-        let parsed = BatchHeader::parse(batch).expect("the batch was checked");
-        self.write(&[&header.compacted(self.seed, &parsed, batch).encode(), batch].concat())
+        self.write(&flag_as_compacted(self.seed, header, batch))
     }
 
     fn copy(&mut self, source: &impl FrameSource<Error = io::Error>, range: Range<u64>) -> io::Result<()> {

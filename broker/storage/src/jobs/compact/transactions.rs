@@ -130,7 +130,8 @@ impl Compaction {
         self.remove_marker(end, records_gone_at)
     }
 
-    /// How far a log must be compacted to have no record of the transaction whose marker ends at `end`.
+    /// How far a log must be compacted to have no record of the transaction whose marker ends at `end`. The log can still have tombstones
+    /// that have expired here, but those have a delete horizon by then, and need no marker.
     fn records_gone_at(&self, producer: ProducerId, end: Offset) -> Offset {
         let were_gone = end <= self.compacted_end() && !self.transactions.open_in_sources.contains(&producer);
         if were_gone { self.compacted_end() } else { self.mapped_to }

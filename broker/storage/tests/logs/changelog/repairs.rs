@@ -147,6 +147,43 @@ fn a_hole_in_a_long_bridge_is_filled_after_the_leader_has_removed_it() {
     log.check_from_now_on();
 }
 
+/// The follower compacts later than the leader, so its tombstone expires later.
+#[test]
+fn a_tombstone_stays_committed_when_the_other_replica_has_removed_it_with_its_marker() {
+    let mut log = Changelog::new();
+    log.write(None, &[(0, true)]);
+    log.write(Some(1), &[(0, false)]);
+    log.end(1, Commit);
+    log.transact(1, 2, Abort);
+    log.write(None, &[(3, true)]);
+    log.copy(usize::MAX);
+    [true, false, true, true].into_iter().for_each(|is_leader| log.compact_one(is_leader));
+    let kept = |replica: &Replica| (replica.condition_offset(0), replica.marker_offsets());
+    assert_eq!(kept(&log.leader), (Ok(None), vec![4]));
+    assert_eq!(kept(&log.follower), (Ok(Some(Offset(1))), vec![2, 4]));
+
+    log.follower.damage(Damage::Flip, 2);
+    log.repair_both();
+    assert_eq!(kept(&log.follower), (Ok(Some(Offset(1))), vec![4]));
+    log.check_from_now_on();
+}
+
+/// A promotion can abort a batch that the mirror's source has committed and compacted.
+#[test]
+fn a_copied_batch_with_a_delete_horizon_stays_aborted_behind_a_new_gap() {
+    let mut log = Changelog { is_mirror: true, ..Changelog::new() };
+    log.write(None, &[(3, true)]);
+    log.write(None, &[(0, true)]);
+    log.transact(1, 2, Abort);
+    log.write(None, &[(0, true)]);
+    log.copy(usize::MAX);
+    log.compact_one(true);
+
+    log.follower.damage(Damage::Flip, 1);
+    log.repair_both();
+    log.check_from_now_on();
+}
+
 #[test]
 fn a_substitution_can_be_interrupted_anywhere() {
     for is_leader in [true, false] {
