@@ -39,6 +39,13 @@ impl Group {
     pub(super) fn has_fetch_mark(&self, partition: &TopicPartition) -> bool {
         self.offsets.get(partition).is_some_and(is_fetch_mark)
     }
+
+    /// Returns whether a member may be reading the partition from a position that it has chosen for lack of an offset.
+    pub(super) fn may_have_fetched_no_offset(&self, partition: &TopicPartition) -> bool {
+        let unmarked = self.hold.as_ref().filter(|hold| hold.lacks_fetch_marks);
+        let position = unmarked.and_then(|hold| hold.reset.as_ref()?.positions.get(partition));
+        self.has_fetch_mark(partition) || position == Some(&None)
+    }
 }
 
 impl GroupUpdate<'_> {

@@ -168,9 +168,9 @@ impl Groups {
         }
 
         let mut hold = Hold { phase: HoldPhase::Revoking, ..hold.clone() };
-        hold.earlier.retain(|id| !state.has_fetch_mark(id));
+        hold.earlier.retain(|id| !state.may_have_fetched_no_offset(id));
         if let Some(reset) = &mut hold.reset {
-            reset.positions.retain(|id, _| !state.has_fetch_mark(id));
+            reset.positions.retain(|id, _| !state.may_have_fetched_no_offset(id));
         }
         let mut change = GroupUpdate::of(self, group, now);
         change.put_hold(Some(hold));
@@ -216,13 +216,13 @@ impl Group {
             && self.hold.as_ref().is_some_and(|hold| hold.pause.is_some() || hold.moves(partition))
     }
 
-    /// Returns the partitions whose offsets the hold has written or deleted, unless the log shows that their members have fetched.
+    /// Returns the partitions whose offsets the hold has written or deleted, unless their members may have found no offset.
     pub(super) fn written_partitions(&self) -> impl Iterator<Item = TopicPartition> {
         let written = self.hold.iter().flat_map(|hold| {
             let applied = hold.reset.iter().filter(|reset| reset.is_applied);
             applied.flat_map(|reset| reset.positions.keys()).chain(&hold.earlier)
         });
-        written.filter(|id| !self.has_fetch_mark(id)).copied()
+        written.filter(|id| !self.may_have_fetched_no_offset(id)).copied()
     }
 
     /// Returns whether an open transaction can still replace an offset of the pending reset.
@@ -326,7 +326,8 @@ impl Group {
 
 impl GroupUpdate<'_> {
     pub(super) fn put_hold(&mut self, hold: Option<Hold>) {
-        self.add(Record::Hold { group: self.id.clone(), value: hold.map(Box::new) });
+        let value = hold.map(|hold| Box::new(Hold { lacks_fetch_marks: false, ..hold }));
+        self.add(Record::Hold { group: self.id.clone(), value });
     }
 
     fn reassign(&mut self) {

@@ -7,7 +7,8 @@
 //!             | u64 | text | i64 |           |
 //! positions   | partitions | an optional u64 for each |
 //! ```
-//! The note of a hold has the partitions of [`Hold::earlier`], if they fit: a note has room for about 16,000.
+//! The note of a hold has the partitions of [`Hold::earlier`], if they fit: a note has room for about 16,000. A hold whose reset deletes
+//! an offset always has a note. The note shows that its coordinator stores fetch marks.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -33,6 +34,8 @@ pub struct Hold {
     pub reset: Option<LiveReset>,
     /// The partitions of the written resets that a later one has replaced. Their members may still have to fetch the new offsets.
     pub earlier: Partitions,
+    /// Whether the reset deletes offsets, and members may have fetched them without a mark. Release 0.1.6 stores no marks.
+    pub lacks_fetch_marks: bool,
 }
 
 /// The phases of a hold, with their stored numbers.
@@ -138,12 +141,13 @@ pub(super) fn decode_hold(fields: &mut FieldReader<'_>) -> Result<Hold, DecodeEr
             })
         })?,
         earlier: Partitions::new(),
+        lacks_fetch_marks: false,
     })
 }
 
 pub(super) fn encode_note(hold: &Hold) -> Vec<u8> {
     let mut out = Writer(Vec::new());
-    if !hold.earlier.is_empty() {
+    if !hold.earlier.is_empty() || (deletes_offsets(hold) && !hold.lacks_fetch_marks) {
         out.put_partitions(&hold.earlier);
     }
     out.0
@@ -152,6 +156,11 @@ pub(super) fn encode_note(hold: &Hold) -> Vec<u8> {
 pub(super) fn apply_note(hold: &mut Hold, note: &[u8]) {
     let mut fields = FieldReader { rest: note, what: "note", version: VERSION };
     hold.earlier = fields.read_partitions().unwrap_or_default();
+    hold.lacks_fetch_marks = note.is_empty() && deletes_offsets(hold);
+}
+
+fn deletes_offsets(hold: &Hold) -> bool {
+    hold.reset.iter().any(|reset| reset.positions.values().any(Option::is_none))
 }
 
 pub(super) fn encode_last_reset(reset: &LastReset) -> Vec<u8> {

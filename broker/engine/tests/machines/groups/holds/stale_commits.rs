@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quire_engine::coordination::note;
 use quire_engine::group::classic::request::ClassicRequest;
 use quire_engine::group::records::HoldPhase;
 use quire_engine::group::request::{CommitOutcome, FetchOffsets, Fetcher, HoldAction};
@@ -341,4 +342,17 @@ fn a_new_coordinator_discards_the_commit_of_a_member_that_has_lost_a_partition_w
     service.join();
     service.sync_with(&[1]);
     assert!(!service.commit(81).contains(&81));
+}
+
+/// Release 0.1.6 stores neither the note of a hold nor a fetch.
+#[test]
+fn a_new_coordinator_leaves_a_partition_without_an_offset_to_its_member_if_no_fetch_was_stored() {
+    let mut service = Service::without_offset();
+    for (_, value) in &mut service.classic.rig.log {
+        *value = value.as_ref().map(|value| value.slice_ref(note::split_note(value).0));
+    }
+
+    service.classic.rig.become_leader();
+    service.rebalance();
+    assert_eq!(service.commit(90), [90, 20]);
 }
