@@ -81,7 +81,7 @@ impl Findings {
     pub(crate) fn raise(&self, event: Event) {
         self.unstored.send_modify(|unstored| {
             if !unstored.iter().any(|earlier| event.repeats(earlier)) {
-                tracing::error!("{}: {}", event.summary, event.detail);
+                log_event(&event);
             }
             events::push_bounded(unstored, event);
         });
@@ -108,6 +108,10 @@ impl Finding {
         assert_eq!(check.severity(), Severity::Event, "{check:?} is a condition");
         Event { check: check.name().to_owned(), broker, summary, detail: detail.into(), ..Event::default() }
     }
+}
+
+pub(crate) fn log_event(event: &Event) {
+    tracing::error!("{}: {}", event.summary, event.detail);
 }
 
 /// Starts the end of an event's detail that names partitions. Only readers who may describe all topics get that end.

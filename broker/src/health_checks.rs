@@ -133,3 +133,15 @@ impl Severity {
         matches!(self, Severity::Error | Severity::Event)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use quire_engine::controller::image::events::UNCLEAN_ELECTION_CHECK;
+
+    use super::*;
+
+    #[test]
+    fn the_event_that_the_controller_stores_has_a_check() {
+        assert_eq!(Check::UncleanElection.name(), UNCLEAN_ELECTION_CHECK);
+    }
+}

@@ -84,13 +84,8 @@ fn name_unclean_partitions(
     broker: BrokerId,
     is_visible: impl Fn(&str) -> bool,
 ) -> Option<String> {
-    let mut elected = Vec::new();
-    for topic in image.topics() {
-        let own = topic.partitions.iter().filter(|partition| partition.replicas.contains(&broker));
-        let unclean = own.filter(|partition| partition.unclean_epoch.is_some());
-        elected.extend(unclean.map(|partition| (&*topic.name, partition.index)));
-    }
-    elected.retain(|(topic, _)| is_visible(topic));
+    let named = image.unclean_partitions(broker).map(|(topic, index)| (&*topic.name, index));
+    let elected = Vec::from_iter(named.filter(|(topic, _)| is_visible(topic)));
     (!elected.is_empty()).then(|| list_partitions(elected))
 }
 

@@ -297,8 +297,16 @@ impl ReplicatedMachine for Controller {
         random: &mut dyn Random,
         request: Request,
     ) -> Result<Decision<Record, Response>, Refusal> {
-        let decision = self.decide_request(now, random, request)?;
+        let mut decision = self.decide_request(now, random, request)?;
+        let elected = events::elected_uncleanly(self.pending_image(), &decision.records);
         self.add_pending(&decision.records);
+
+        for broker in elected {
+            let image = self.pending_image();
+            let stored = events::store(image, now, image.unclean_election_event(broker));
+            self.add_pending(&stored);
+            decision.records.extend(stored);
+        }
         Ok(decision)
     }
 

@@ -5,9 +5,12 @@
 use std::collections::BTreeSet;
 
 use quire_protocol::rpc::metadata as stored;
-use quire_protocol::{BrokerId, Timestamp, limits};
+use quire_protocol::{BrokerId, PartitionIndex, TRANSACTIONS_TOPIC, Timestamp, limits};
 
-use super::Image;
+use super::{Image, Topic};
+
+/// The [`Event::check`] of an unclean election.
+pub const UNCLEAN_ELECTION_CHECK: &str = "unclean-election";
 
 /// Something that has happened once, and that an operator must know about.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -42,6 +45,34 @@ impl Image {
     /// The events that no operator has dismissed, oldest first.
     pub fn events(&self) -> &[Event] {
         &self.events.open
+    }
+
+    /// Returns the partitions on this broker that have had an unclean election.
+    pub fn unclean_partitions(&self, broker: BrokerId) -> impl Iterator<Item = (&Topic, PartitionIndex)> {
+        self.topics().flat_map(move |topic| {
+            let unclean = topic.partitions.iter().filter(|partition| partition.unclean_epoch.is_some());
+            let own = unclean.filter(move |partition| partition.replicas.contains(&broker));
+            own.map(move |partition| (&**topic, partition.index))
+        })
+    }
+
+    /// Returns the event of this broker's unclean elections. It names no topic, because not every reader of the status may describe it.
+    pub fn unclean_election_event(&self, broker: BrokerId) -> Event {
+        let topics = Vec::from_iter(self.unclean_partitions(broker).map(|(topic, _)| topic));
+
+        let mut detail = "some of its partitions may lack acknowledged records".to_owned();
+        if self.topic_named(TRANSACTIONS_TOPIC).is_some() {
+            detail += "; transactions may be partial, also on a standby and in later restore points";
+        }
+        if topics.iter().any(|topic| topic.config.cleanup.compacts()) {
+            detail += "; a compacted topic may have an earlier value of a key, or none";
+        }
+        if topics.iter().any(|topic| self.is_archived(topic)) {
+            detail += "; an archived topic may store a producer's retry twice";
+        }
+
+        let summary = format!("broker {broker} was elected uncleanly");
+        Event { check: UNCLEAN_ELECTION_CHECK.to_owned(), broker, summary, detail, ..Event::default() }
     }
 }
 

@@ -29,6 +29,29 @@ fn unclean_election_needs_a_request_or_the_topic_setting() {
     assert_eq!(election::partitions_to_elect(cluster.image()), [id]);
 }
 
+/// The elected broker can crash before it reports anything.
+#[test]
+fn the_controller_stores_an_event_with_an_unclean_election() {
+    let (mut cluster, id) = Cluster::with_three_brokers("1");
+    let events = |cluster: &Cluster| {
+        Vec::from_iter(cluster.image().events().iter().map(|event| (event.number, event.summary.clone())))
+    };
+    for broker in [0, 1, 2] {
+        cluster.fence(broker);
+    }
+    cluster.unfence(0);
+    assert_eq!(events(&cluster), []);
+
+    cluster.request(Request::ElectUnclean { partition: id });
+    let expected = [(1, "broker 0 was elected uncleanly".to_owned())];
+    assert_eq!(events(&cluster), expected);
+
+    cluster.unfence(1);
+    cluster.change_in_sync(id, &[0, 1]);
+    cluster.fence(0);
+    assert_eq!(events(&cluster), expected);
+}
+
 /// Regression: the controller forgot that a replica was damaged once it had left the ISR. It was elected as
 /// the first replica, reported the damage, and was elected again.
 #[test]
