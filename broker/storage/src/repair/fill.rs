@@ -205,11 +205,18 @@ impl SegmentRepair {
         fill.is_recognized = fill.is_recognized
             && fits
             && is_same_frame(&damaged.bytes(position..position + SEALED_LEN as u64)?, frame);
-        let is_usable = fill.may_substitute || fill.is_recognized || (fits && !fill.has_compacted);
+        let is_usable =
+            fill.may_substitute || fill.is_recognized || (fits && self.is_length_conclusive(fill));
         if !is_usable || fill.offsets.end > hole.offsets.end || self.len_with(fill) > SEGMENT_LEN_MAX {
             return Ok(false);
         }
         self.store_frame(stored_at, frame).map(|()| true)
+    }
+
+    /// Whether frames of the hole's length are the lost ones. Compaction keeps the chain, and a delete horizon lengthens a batch, so
+    /// frames with other records can have the same length.
+    fn is_length_conclusive(&self, fill: &Fill) -> bool {
+        !fill.has_compacted && !self.target.may_be_compacted
     }
 
     /// The bytes of the segment's intact frames and of all fills up to this one.
@@ -253,7 +260,7 @@ impl SegmentRepair {
     /// Ends the hole if its frames are proven, or if no proof is possible yet. Returns `false` if they cannot be used.
     fn prove(&mut self, mut fill: Fill, hole: &Hole, damaged: &SegmentBytes) -> bool {
         let is_whole = fill.len() == hole.len() && fill.offsets.start == hole.offsets.start;
-        fill.is_exact = is_whole && (fill.is_recognized || !fill.has_compacted);
+        fill.is_exact = is_whole && (fill.is_recognized || self.is_length_conclusive(&fill));
         let is_linked = match fill.is_recognized && is_whole {
             true => Some(true),
             false => self.leads_to_frame_behind(&fill, hole, damaged),

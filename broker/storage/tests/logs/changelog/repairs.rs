@@ -184,6 +184,27 @@ fn a_copied_batch_with_a_delete_horizon_stays_aborted_behind_a_new_gap() {
     log.check_from_now_on();
 }
 
+/// The delete horizon adds a byte to each of 16 tombstones, and the removed record had 16 bytes.
+#[test]
+fn frames_that_have_the_length_of_the_compacted_ones_are_a_substitute() {
+    let mut log = Changelog::new();
+    let tombstones = (KEYS..KEYS + 16).map(|key| (key, false));
+    log.write(None, &Vec::from_iter([(1, true)].into_iter().chain(tombstones)));
+    log.write(None, &[(1, true)]);
+    log.copy(usize::MAX);
+    log.compact_one(true);
+    let lengths = |replica: &Replica| {
+        Vec::from_iter(replica.log.reader().frames_since(Offset::ZERO).map(|it| it.expect("intact").1.len()))
+    };
+    assert_eq!(lengths(&log.leader), lengths(&log.follower));
+    assert_eq!(log.leader.log.compacted_to(), Offset(18));
+
+    log.leader.damage(Damage::Remove, 0);
+    log.repair_both();
+    assert_eq!(log.leader.log.compacted_to(), Offset::ZERO);
+    log.check_from_now_on();
+}
+
 #[test]
 fn a_substitution_can_be_interrupted_anywhere() {
     for is_leader in [true, false] {
