@@ -213,10 +213,14 @@ impl SegmentRepair {
         self.store_frame(stored_at, frame).map(|()| true)
     }
 
-    /// Whether frames of the hole's length are the lost ones. Compaction keeps the chain, and a delete horizon lengthens a batch, so
-    /// frames with other records can have the same length.
+    /// Whether frames of the hole's length count as the lost ones. Compaction keeps the chain, and a delete horizon lengthens a batch, so
+    /// frames with other records can have the same length. A compacted log therefore prefers to take them as a substitute. Where it
+    /// cannot, as with frames that a reset has set aside, the length counts only beyond the compacted offsets.
     fn is_length_conclusive(&self, fill: &Fill) -> bool {
-        !fill.has_compacted && !self.target.may_be_compacted
+        let own = self.target.shared.compaction_bounds();
+        let is_beyond_compaction = fill.offsets.start >= own.compacted_to.max(own.removed_to);
+        !fill.has_compacted
+            && (!self.target.may_be_compacted || (!fill.may_substitute && is_beyond_compaction))
     }
 
     /// The bytes of the segment's intact frames and of all fills up to this one.

@@ -205,6 +205,30 @@ fn frames_that_have_the_length_of_the_compacted_ones_are_a_substitute() {
     log.check_from_now_on();
 }
 
+/// The frames that a reset has set aside come without the state of their source.
+#[test]
+fn frames_without_a_source_fill_a_missing_segment_only_beyond_the_compacted_offsets() {
+    for (offset, is_filled) in [(0, false), (1, true)] {
+        let mut log = Changelog::new();
+        log.write(None, &[(0, true)]);
+        log.compact_one(true);
+        log.write(None, &[(1, true)]);
+        log.leader.roll(log.now);
+        log.write(None, &[(2, true)]);
+        log.copy(usize::MAX);
+        log.leader.damage(Damage::Remove, offset);
+
+        let damaged = &mut log.leader.log;
+        scrub(damaged);
+        damaged.run_jobs(SYNC);
+        let wanted = damaged.wanted_frames().expect("it has a hole");
+        assert_eq!(wanted, Offset(offset)..Offset(offset + 1));
+        damaged.fill_hole(log.follower.log.reader().read_for_hole(wanted).expect("intact").0, None);
+        damaged.run_jobs(SYNC);
+        assert_eq!(damaged.holes().is_empty(), is_filled);
+    }
+}
+
 #[test]
 fn a_substitution_can_be_interrupted_anywhere() {
     for is_leader in [true, false] {
