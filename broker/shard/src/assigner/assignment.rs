@@ -40,6 +40,8 @@ pub struct Assignment {
     pub mirror: MirrorState,
     /// Where a standby's restore point stops committed readers, trims and compaction, if the log has transactions.
     pub stable_limit: Option<Offset>,
+    /// During a promotion, the first offset of the transactions that are open at the restore point. The promotion aborts them.
+    pub aborted_from: Option<Offset>,
     /// The committed offsets that a promotion or a return has dropped.
     pub truncation: Option<Truncation>,
     /// Earlier truncations that began at lower offsets, oldest first.
@@ -81,11 +83,14 @@ impl Assignment {
         let archive = ArchiveAssignment::of(image, TopicPartition { topic: topic.id, partition });
         let Some(mirror) = &topic.mirror else { return Assignment { archive, ..self } };
         let stored = mirror.partition(partition);
+        let point = mirror.point.as_ref().map(|point| point.partition(partition)).unwrap_or_default();
         Assignment {
             // Up to the promotion offset, a follower's further records can be copies that the promotion gave up.
             offers_from: self.offers_from.and(stored.promotion_offset).map(|at| Offset(at.0 + 1)),
             mirror: mirror.state,
             stable_limit: mirror.stable_limit(partition),
+            aborted_from: (mirror.state == MirrorState::Promoting && point.stable_end < point.end)
+                .then_some(point.stable_end),
             truncation: stored.truncation.clone(),
             earlier_truncations: stored.earlier_truncations.clone(),
             archive,
@@ -110,6 +115,7 @@ impl Assignment {
             throttle: None,
             mirror: MirrorState::Writable,
             stable_limit: None,
+            aborted_from: None,
             truncation: None,
             earlier_truncations: Vec::new(),
             archive: None,
@@ -159,6 +165,7 @@ impl Assignment {
             throttle: None,
             mirror: MirrorState::Writable,
             stable_limit: None,
+            aborted_from: None,
             truncation: None,
             earlier_truncations: Vec::new(),
             archive: None,

@@ -4,6 +4,7 @@
 //! down cannot bring the frames back.
 
 use quire_engine::controller::image::mirrors::Truncation;
+use quire_protocol::Offset;
 
 use crate::assigner::assignment::Assignment;
 use crate::partition::state::PartitionCore;
@@ -21,7 +22,12 @@ impl PartitionCore {
     pub(crate) fn start_truncation(&mut self, truncation: &Truncation) -> bool {
         let (to, end) = (truncation.offsets.start, self.log.end_offset());
         let keeps_frames = self.log.start_offset() < to;
-        if !self.is_intact() || self.log.awaits_repair() || (keeps_frames && to < self.log.compacted_to()) {
+        // Compaction must not have counted records as committed that the truncation drops, or that the promotion then aborts.
+        let decided_to = to.min(self.shared.assignment().aborted_from.unwrap_or(Offset::MAX));
+        if !self.is_intact()
+            || self.log.awaits_repair()
+            || (keeps_frames && decided_to < self.log.compacted_to())
+        {
             return false;
         }
         tracing::info!(partition = %self.shared, %to, %end, "truncating the records that the mirror has given up");

@@ -79,13 +79,13 @@ impl Rig {
         }
     }
 
-    fn next_round(&mut self) {
+    pub(super) fn next_round(&mut self) {
         self.advance(RETENTION_INTERVAL);
         self.run_round([]);
     }
 }
 
-fn cleanup_config(cleanup: CleanupPolicy) -> TopicConfig {
+pub(super) fn cleanup_config(cleanup: CleanupPolicy) -> TopicConfig {
     TopicConfig { segment_bytes: 64 * 1024, cleanup, ..TopicConfig::default() }
 }
 

@@ -4,11 +4,13 @@ use bytes::{Bytes, BytesMut};
 use quire_engine::controller::image::mirrors::MirrorState::{self, Copying, Promoting, Writable};
 use quire_engine::controller::image::mirrors::Truncation;
 use quire_protocol::batch::{self, Marker, ProducerIdentity};
+use quire_protocol::topic_config::CleanupPolicy;
 use quire_protocol::transaction::{TransactionNumber, TransactionOutcome};
 use quire_protocol::{ProducerEpoch, ProducerId, Sequence, frame};
 use quire_storage::NewBatch;
 
 use super::CopyContent::{AbortOpenTransactions, Batches, Bridge, SkipTo};
+use super::compacting::cleanup_config;
 use super::suspects::two_replicas;
 use super::*;
 
@@ -204,6 +206,36 @@ fn replica_does_not_lead_if_its_truncation_finds_damage() {
 
     assert_eq!(rig.handle().reader().end_offset(), Offset(6));
     assert!(matches!(*rig.handle().state(), PartitionState::Corrupt { .. }));
+    assert!(!rig.handle().role().is_leading);
+    assert!(rig.shard.take_outgoing().iter().any(|it| matches!(it, Outgoing::ReportSuspect { .. })));
+}
+
+/// The replica has compacted before its metadata had the mirror's first point.
+#[test]
+fn replica_does_not_lead_if_it_has_compacted_a_transaction_that_the_promotion_aborts() {
+    let mut rig = Rig::mirror(cleanup_config(CleanupPolicy::Compact));
+    assert_eq!(rig.copy(0, Batches(vec![transactional(0, 1)])), Ok(1));
+    for offset in 1..7 {
+        assert_eq!(rig.copy(offset, Batches(vec![plain(offset)])), Ok(offset + 1));
+    }
+    assert_eq!(rig.copy(7, Batches(vec![commit(7, 1)])), Ok(8));
+    rig.next_round();
+    rig.run_all();
+    let compacted_to = rig.handle().reader().compaction_bounds().compacted_to;
+    assert!((1..=7).contains(&compacted_to.0), "{compacted_to}");
+
+    let truncation =
+        Truncation { leader_epoch: LeaderEpoch(2), offsets: Offset(7)..Offset(8), is_by_promotion: true };
+    let assignment = Arc::new(Assignment {
+        mirror: Promoting,
+        truncation: Some(truncation),
+        aborted_from: Some(Offset::ZERO),
+        ..two_replicas(Some(BrokerId(0)), 2, true)
+    });
+    let config = rig.handle().config();
+    rig.apply_and_run(Event::Configure { partition: PARTITION, assignment, config });
+
+    assert_eq!(rig.handle().reader().end_offset(), Offset(8));
     assert!(!rig.handle().role().is_leading);
     assert!(rig.shard.take_outgoing().iter().any(|it| matches!(it, Outgoing::ReportSuspect { .. })));
 }

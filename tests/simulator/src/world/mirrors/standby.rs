@@ -199,9 +199,14 @@ impl World {
         broker: BrokerId,
         id: TopicPartition,
     ) -> bool {
-        self.truncated_offsets(id).zip(self.partition_handle(broker, id)).is_some_and(
-            |(truncated, handle)| handle.reader().compaction_bounds().compacted_to > truncated.start,
-        )
+        let Some((truncated, handle)) = self.truncated_offsets(id).zip(self.partition_handle(broker, id))
+        else {
+            return false;
+        };
+        let image = self.image();
+        let point = image.topic(id.topic).and_then(|topic| topic.mirror.as_ref()?.point.as_ref());
+        let stable_end = point.map_or(Offset::MAX, |point| point.partition(id.partition).stable_end);
+        handle.reader().compaction_bounds().compacted_to > truncated.start.min(stable_end)
     }
 
     fn track_points(&mut self, standby: &mut Standby, topic: &Topic) {
