@@ -488,6 +488,10 @@ async fn request_offsets(
         return Err(connection.protocol_error("its response names other partitions than the request"));
     }
     if answer.may_be_outdated {
+        // On a busy machine, the broker's delay can end before the check that runs beside the request.
+        if Box::pin(client.metadata().has_successor(topic, first)).await {
+            return Err(no_leader_error(topic, first));
+        }
         tracing::warn!(
             "the end offsets of \"{}\" may be outdated: their broker is cut off from the controller",
             topic.name

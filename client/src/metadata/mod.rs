@@ -25,6 +25,8 @@ use key_sample::CachedKeySample;
 
 /// How long a second broker may take to confirm that a topic was deleted or re-created.
 const DELETION_CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long the other brokers have to name the successor of a leader that is cut off. It delays lookups while they are unreachable.
+const SUCCESSOR_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a fenced broker is waited for. It is still tried, because it may be starting or cut off from the others.
 pub(crate) const FENCED_BROKER_WAIT: Duration = Duration::from_millis(400);
 /// How long to wait for the brokers' addresses before their names are looked up.
@@ -220,6 +222,18 @@ impl Metadata {
         self.discover_brokers().await;
         let leader = led.and_then(|leadership| leadership.leader);
         self.look_up_again(known, leader.as_slice()).await
+    }
+
+    /// Returns whether another broker than the partition's leader names a new leader. Returns `false` if none responds in time.
+    pub(crate) async fn has_successor(&self, known: &TopicMetadata, partition: PartitionIndex) -> bool {
+        let led = known.leadership(partition);
+        let Some(leader) = led.and_then(|leadership| leadership.leader) else { return false };
+        self.discover_brokers().await;
+
+        let asked = self.request_topic(BrokerChoice::Others(leader), &known.name);
+        let Ok(Ok(reply)) = timeout(SUCCESSOR_CHECK_TIMEOUT, asked).await else { return false };
+        reply.has_topic_id(known.id)
+            && self.update_cache(&known.name, reply).is_ok_and(|now| now.leadership(partition) != led)
     }
 
     /// Looks up the successor of the deleted topic `left`. Asks its possibly stale source and leader last.

@@ -206,6 +206,11 @@ impl MockBroker {
                 };
                 response::Body::DescribeTopics(control::DescribeTopicsResponse { topics: vec![topic] })
             }
+            // Each broker's log ends at its id, and the first broker is cut off.
+            request::Body::ListOffsets(_) => response::Body::ListOffsets(control::ListOffsetsResponse {
+                partitions: vec![control::PartitionOffset { offset: self.id.into(), ..Default::default() }],
+                may_be_outdated: self.id == 1,
+            }),
             _ => return None,
         })
     }
@@ -224,6 +229,19 @@ const NO_RESPONSE: Option<Option<u8>> = None;
 
 fn topic_id_byte(topic: &TopicMetadata) -> u8 {
     topic.id.as_bytes()[0]
+}
+
+/// Regression: the client took the outdated end if it arrived before the other brokers had named the successor.
+#[tokio::test]
+async fn the_end_of_a_leader_that_is_cut_off_counts_only_without_a_successor() {
+    for (script, expected) in [(&[NEW_TOPIC][..], 1), (&[NEW_TOPIC, NEW_TOPIC], 2)] {
+        let client = MockCluster::new(script).client();
+        let known = client.metadata().topic("t").await.expect("it is there");
+        assert_eq!(known.reported_by, BrokerId(1));
+
+        let ends = client.admin().list_offsets("t", [(PartitionIndex(0), crate::Position::End)]).await;
+        assert_eq!(ends.expect("a broker responds")[0].offset, Offset(expected));
+    }
 }
 
 /// One broker with stale metadata must not make producers and consumers fail permanently.
