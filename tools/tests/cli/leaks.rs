@@ -92,8 +92,9 @@ fn the_cookie_of_the_console_has_a_path_that_only_its_browser_learns() {
     let (root, _) = attributes.split_once(';').expect("more attributes");
     assert!(root.len() > 20 && signed_in.contains(&format!("url={root}topics")), "{signed_in}");
 
-    let page = get(&format!("{origin}{root}topics"), &format!("{host}Cookie: {cookie}\r\n"));
-    assert!(page.contains(&format!("href=\"{root}topics/plans\"")), "{page}");
+    // The page has a placeholder until the console has listed the topics.
+    let page = || get(&format!("{origin}{root}topics"), &format!("{host}Cookie: {cookie}\r\n"));
+    block_until("the page links to the topic", || page().contains(&format!("href=\"{root}topics/plans\"")));
     let without_cookie = get(&format!("{origin}{root}topics"), host);
     assert!(without_cookie.starts_with("HTTP/1.0 401"), "{without_cookie}");
     assert!(!get(&format!("{origin}/"), host).contains(root));

@@ -19,7 +19,9 @@ fn assert_nothing_remains(dev: &Dev, stderr: &str) {
 #[test]
 fn finished_tools_leave_nothing() {
     let dev = Dev::start();
-    for line in [&format!("{BENCH} --count 20 --repeat 2"), "drill --cluster --rate 100 --duration 5s"] {
+    // With a rate, the benchmark would fail if a busy machine delayed it.
+    let bench = BENCH.replace("--rate 100", "--count 20 --repeat 2 --no-page-cache-warm-up");
+    for line in [&bench, "drill --cluster --rate 100 --duration 5s"] {
         let (_, stderr) = dev.home.output(&words(line), 0);
         assert_nothing_remains(&dev, &stderr);
     }
