@@ -24,11 +24,13 @@ pub enum Feature {
     EventPartitions,
     /// Leaders send the timestamps of deleted records to their followers. An older follower would close its stream.
     DeletedTimes,
+    /// A group's stored starts and losses. An older coordinator would stop at their records.
+    GroupLosses,
 }
 
 impl Level {
     /// The level of this version.
-    pub const CURRENT: Level = Level(7);
+    pub const CURRENT: Level = Level(8);
     /// The level of the previous release. Brokers below it cannot belong to the cluster.
     pub const FLOOR: Level = Level(6);
 }
@@ -44,6 +46,7 @@ impl Feature {
     pub fn level(self) -> Level {
         match self {
             Feature::DeadLetterOrigins | Feature::EventPartitions | Feature::DeletedTimes => Level(7),
+            Feature::GroupLosses => Level(8),
         }
     }
 }
