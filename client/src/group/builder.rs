@@ -39,8 +39,8 @@ const COMMIT_INTERVAL_DEFAULT: Duration = Duration::from_secs(1);
 /// How a group's partitions are spread over its members.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Assignor {
-    /// Loads differ by at most one partition, and members keep their partitions if possible. Replicas in the member's rack are
-    /// preferred if that keeps the balance.
+    /// Loads differ by at most one partition, overall and in each topic, and members keep their partitions if possible. Replicas in the
+    /// member's rack are preferred if that keeps the balance.
     #[default]
     Sticky,
     /// Ranges of neighbouring partitions, separately for each topic. Partition n of two topics goes to the same member.

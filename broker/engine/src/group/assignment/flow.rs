@@ -23,9 +23,9 @@ struct Node {
     edges: Vec<EdgeId>,
     /// Negative for a demand.
     surplus: i32,
-    potential: i32,
+    potential: i64,
     /// The cost and the length of the best path from a surplus, in this round.
-    distance: Option<(i32, u32)>,
+    distance: Option<(i64, u32)>,
     /// The number of edges that lead to no more demand in this round.
     exhausted: usize,
 }
@@ -34,7 +34,7 @@ struct Node {
 struct Edge {
     to: u32,
     capacity: i32,
-    cost: i32,
+    cost: i64,
 }
 
 impl Network {
@@ -51,8 +51,9 @@ impl Network {
     }
 
     /// Adds an edge with a cost for each unit. Earlier edges win ties.
-    pub(super) fn add_edge(&mut self, (from, to): (usize, usize), capacity: usize, cost: u8) -> EdgeId {
-        let (id, cost) = (EdgeId(self.edges.len() as u32), i32::from(cost));
+    pub(super) fn add_edge(&mut self, (from, to): (usize, usize), capacity: usize, cost: i64) -> EdgeId {
+        assert!(cost >= 0, "Dijkstra's algorithm needs costs that are not negative");
+        let id = EdgeId(self.edges.len() as u32);
         self.edges.push(Edge { to: to as u32, capacity: capacity as i32, cost });
         self.edges.push(Edge { to: from as u32, capacity: 0, cost: -cost });
         self.nodes[from].edges.push(id);
@@ -135,7 +136,7 @@ impl Network {
     }
 
     /// Returns the distance to an edge's end by way of that edge; `None` if it is saturated.
-    fn distance_through(&self, from: usize, edge: Edge) -> Option<(i32, u32)> {
+    fn distance_through(&self, from: usize, edge: Edge) -> Option<(i64, u32)> {
         if edge.capacity == 0 {
             return None;
         }

@@ -5,11 +5,12 @@
 //! - **range**: each topic separately, in ranges that are as equal as possible, longer ones first. Topics with the same number of
 //!   partitions get the same ranges.
 //! - **round-robin**: all partitions, to the subscribers in turn.
-//! - **sticky**, the default: the loads are as even as the subscriptions allow, and no more partitions move than that requires.
-//!   A partition that moves prefers a member in a rack of its replicas.
+//! - **sticky**, the default: the loads are as even as the subscriptions allow, each topic is spread evenly, and no more partitions move
+//!   than that requires. A partition that moves prefers a member in a rack of its replicas.
 //!
 //! No member is assigned more partitions than it can read (`capacity`). The rest stay unassigned.
 
+pub(super) mod counts;
 mod flow;
 mod sticky;
 mod tiers;
@@ -32,7 +33,7 @@ pub enum Assignor {
     Range,
     /// The partitions of all topics are assigned to the members in turn.
     RoundRobin,
-    /// Balanced, with as few moves as possible.
+    /// Balanced overall and in each topic, with as few moves as possible.
     #[default]
     Sticky,
 }

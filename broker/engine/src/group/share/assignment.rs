@@ -4,6 +4,8 @@
 //! Each member therefore gets as few as possible, on few brokers. As in Kafka, with equal subscriptions each partition has the
 //! same number of members: members divided by partitions, rounded up. All assignments together have at most as many entries as the
 //! group has partitions, and two more for each member.
+//!
+//! A partition thus has *places* for members. They are divided as the sticky assignor divides partitions: evenly overall and in each topic.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
@@ -12,6 +14,8 @@ use std::sync::Arc;
 use quire_protocol::{CollectBTree, TopicId, TopicPartition};
 
 use crate::group::assignment::Subscriber;
+use crate::group::assignment::counts::{Counts, TopicSupply, plan_counts};
+use crate::group::subscriber::{Members, SubscriptionGraph};
 use crate::group::topics::{Partitions, Topic, Topics};
 
 /// The unit of fractions. The sum of the rounding errors stays far below it.
@@ -27,7 +31,6 @@ struct Subscription<'a> {
 struct SharedTopic<'a> {
     topic: &'a Topic,
     subscriptions: Vec<&'a Subscription<'a>>,
-    subscribers: u64,
     /// The sum over the subscribers, each divided evenly among the partitions of its topics, in units of [`ONE`].
     members_per_partition: u64,
 }
@@ -59,9 +62,12 @@ pub(in crate::group) fn assign(
         valid.sort_by_key(|it| topics.leader(*it));
         valid
     });
-    spread.keep(&subscriptions, still_valid.collect());
-    for id in Vec::from_iter(spread.topics.keys().copied()) {
-        spread.fill(id, topics);
+    let still_valid = Vec::from_iter(still_valid);
+
+    let mut missing = spread.plan(&Vec::from_iter(members), &still_valid);
+    spread.keep(&still_valid, &mut missing);
+    for (id, missing) in missing {
+        spread.fill(id, missing, topics);
     }
     subscriptions.iter().for_each(|subscription| spread.serve_idle(subscription));
     members.keys().cloned().zip(spread.assigned).collect_map()
@@ -79,63 +85,73 @@ impl SharedTopic<'_> {
 }
 
 impl Spread<'_> {
-    /// Lets each member keep up to its even part of all places.
-    fn keep(&mut self, subscriptions: &[Subscription], previous: Vec<Vec<TopicPartition>>) {
-        let mut quotas = vec![0; previous.len()];
-        for subscription in subscriptions {
-            let topics = subscription.topics.iter().filter_map(|id| self.topics.get(id));
-            let part: u64 = topics.map(|topic| topic.places() * ONE / topic.subscribers).sum();
-            subscription.members.iter().for_each(|member| quotas[*member] = part / ONE);
+    /// Returns how many places of each topic each member should have.
+    fn plan(&self, members: &Members<'_>, previous: &[Vec<TopicPartition>]) -> BTreeMap<TopicId, Counts> {
+        let mut owned = BTreeMap::<TopicId, Counts>::new();
+        for (member, partitions) in previous.iter().enumerate() {
+            for partition in partitions {
+                *owned.entry(partition.topic).or_default().entry(member).or_default() += 1;
+            }
         }
-        // Members with few partitions choose first, and those with many get the places that rounding leaves.
+
+        let graph = SubscriptionGraph::new(members);
+        let supplies = Vec::from_iter(self.topics.iter().map(|(id, shared)| TopicSupply {
+            pool: graph.topics[id],
+            partitions: shared.places() as usize,
+            owned: owned.remove(id).unwrap_or_default(),
+            racks: BTreeSet::new(),
+        }));
+        self.topics.keys().copied().zip(plan_counts(members, &graph, &supplies, usize::MAX)).collect_map()
+    }
+
+    /// Lets each member keep its previous partitions, up to the places that it is `missing`.
+    fn keep(&mut self, previous: &[Vec<TopicPartition>], missing: &mut BTreeMap<TopicId, Counts>) {
+        // Members with few partitions choose first.
         let mut order = Vec::from_iter(0..previous.len());
         order.sort_by_key(|member| previous[*member].len());
-        let places: u64 = self.topics.values().map(SharedTopic::places).sum();
-        let spare = places.saturating_sub(quotas.iter().sum());
-        order.iter().rev().take(spare as usize).for_each(|member| quotas[*member] += 1);
         for member in order {
             for &partition in &previous[member] {
-                if (self.assigned[member].len() as u64) < quotas[member] && self.vacancies(partition) > 0 {
+                if let Some(count) =
+                    missing.get_mut(&partition.topic).and_then(|counts| counts.get_mut(&member))
+                    && *count > 0
+                    && self.vacancies(partition) > 0
+                {
+                    *count -= 1;
                     self.add(member, partition);
                 }
             }
         }
     }
 
-    /// Gives a topic's vacant places to its subscribers with the fewest partitions.
-    fn fill(&mut self, id: TopicId, topics: &Topics) {
+    /// Gives a topic's vacant places to the members that are `missing` some.
+    fn fill(&mut self, id: TopicId, mut missing: Counts, topics: &Topics) {
         let shared = &self.topics[&id];
         let mut vacant = Vec::from_iter(shared.topic.partitions().filter(|it| self.vacancies(*it) > 0));
         if vacant.is_empty() {
             return;
         }
-        let subscribers = shared.subscriptions.iter().flat_map(|subscription| &subscription.members);
-        let mut by_load = BinaryHeap::from_iter(subscribers.map(|member| self.rank(*member)));
         if shared.sharing() == 1 {
             // Each member takes a run of the partitions in the order of their leaders.
-            let mut takers = Vec::new();
-            while takers.len() < vacant.len()
-                && let Some(Reverse((load, member))) = by_load.pop()
-            {
-                takers.push(member);
-                by_load.push(Reverse((load + 1, member)));
-            }
-            takers.sort_unstable();
+            let takers = missing.into_iter().flat_map(|(member, count)| std::iter::repeat_n(member, count));
             vacant.sort_by_key(|it| topics.leader(*it));
-            return takers
-                .into_iter()
-                .zip(vacant)
-                .for_each(|(member, partition)| self.add(member, partition));
+            return takers.zip(vacant).for_each(|(member, partition)| self.add(member, partition));
         }
+
+        // If the members that are missing places have a partition already, those with the fewest partitions take it.
+        let subscribers = shared.subscriptions.iter().flat_map(|subscription| &subscription.members);
+        let mut by_need = BinaryHeap::from_iter(subscribers.map(|member| self.rank(*member, &missing)));
         for partition in vacant {
             let mut visited = Vec::new();
             while self.vacancies(partition) > 0
-                && let Some(Reverse((_, member))) = by_load.pop()
+                && let Some((_, Reverse((_, member)))) = by_need.pop()
             {
-                self.add(member, partition);
+                if !self.assigned[member].contains(&partition) {
+                    missing.entry(member).and_modify(|count| *count = count.saturating_sub(1));
+                    self.add(member, partition);
+                }
                 visited.push(member);
             }
-            by_load.extend(visited.into_iter().map(|member| self.rank(member)));
+            by_need.extend(visited.into_iter().map(|member| self.rank(member, &missing)));
         }
     }
 
@@ -149,8 +165,8 @@ impl Spread<'_> {
         }
     }
 
-    fn rank(&self, member: usize) -> Reverse<(usize, usize)> {
-        Reverse((self.assigned[member].len(), member))
+    fn rank(&self, member: usize, missing: &Counts) -> (usize, Reverse<(usize, usize)>) {
+        (missing.get(&member).copied().unwrap_or(0), Reverse((self.assigned[member].len(), member)))
     }
 
     fn vacancies(&self, partition: TopicPartition) -> u64 {
@@ -194,11 +210,9 @@ fn shared_topics<'a>(
             let entry = shared.entry(topic.id).or_insert_with(|| SharedTopic {
                 topic,
                 subscriptions: Vec::new(),
-                subscribers: 0,
                 members_per_partition: 0,
             });
             entry.subscriptions.push(subscription);
-            entry.subscribers += members;
             entry.members_per_partition += members * ONE / partitions;
         }
     }

@@ -38,6 +38,13 @@ fn is_balanced(assignment: &Assignment) -> bool {
     loads.iter().max().unwrap_or(&0) - loads.iter().min().unwrap_or(&0) <= 1
 }
 
+fn is_balanced_in_each_topic(counts: &[(&str, u32)], assignment: &Assignment) -> bool {
+    counts.iter().all(|(name, count)| {
+        let all = partitions(name, 0..*count);
+        is_balanced(&assignment.iter().map(|(id, has)| (id.clone(), has & &all)).collect())
+    })
+}
+
 /// Counts the partitions that moved away from members that are still in the group.
 fn count_moved(before: &Assignment, after: &Assignment) -> usize {
     let owners = |assignment: &Assignment| -> BTreeMap<TopicPartition, Arc<str>> {
@@ -307,16 +314,29 @@ proptest! {
             prop_assert!(is_balanced(&assign(assignor, &alike, &known, &BTreeMap::new())));
         }
         let ranges = assign(Assignor::Range, &alike, &known, &BTreeMap::new());
-        for (name, _) in &counts {
-            let of_one = ranges.iter().map(|(id, has)| {
-                (id.clone(), has.iter().filter(|each| each.topic == test_topic_id(name)).copied().collect())
-            });
-            prop_assert!(is_balanced(&of_one.collect()));
-        }
+        prop_assert!(is_balanced_in_each_topic(&counts, &ranges));
     }
 
     #[test]
-    fn sticky_assignor_moves_the_minimum(counts in any_partition_counts(), rounds in any_generations()) {
+    fn sticky_assignor_balances_each_topic(counts in any_partition_counts(), rounds in any_generations()) {
+        let known = topics(&counts);
+        // An assignment from an older broker can have a whole topic at one member.
+        let whole = counts.iter().enumerate().map(|(number, it)| (format!("m{number:02}").into(), all_partitions(&[*it])));
+        let mut assignment: Assignment = whole.collect();
+        for round in rounds {
+            let there: Members = round
+                .iter()
+                .map(|number| subscriber(&format!("m{number:02}"), &TOPIC_NAMES, None))
+                .collect();
+            assignment = assign(Assignor::Sticky, &there, &known, &assignment);
+            prop_assert!(is_balanced(&assignment) && is_balanced_in_each_topic(&counts, &assignment));
+        }
+    }
+
+    /// With several topics, their balance can need further moves. An exhaustive search checks those.
+    #[test]
+    fn sticky_assignor_moves_the_minimum(count in 1u32..80, rounds in any_generations()) {
+        let counts = [("a", count)];
         let known = topics(&counts);
         let count = all_partitions(&counts).len();
         let mut before = Assignment::new();

@@ -144,6 +144,28 @@ fn partitions_are_spread_as_members_join_and_leave() {
 }
 
 #[test]
+fn each_topic_is_spread_as_members_join_and_leave() {
+    for counts in [[6, 6, 6], [7, 2, 5], [1, 12, 3]] {
+        let counts = Vec::from_iter(["a", "b", "c"].into_iter().zip(counts));
+        let mut rig = Rig::with_topics(topics(&counts));
+        let joins = (0..9).map(|number| join_request(&format!("m{number}"), &["a", "b", "c"]));
+        let leaves = (1..9).map(|number| heartbeat_request(&format!("m{}", number * 4 % 9), -1));
+        for request in joins.chain(leaves) {
+            rig.request(Request::Heartbeat(share(request))).expect("a valid heartbeat");
+            let assigned = assignments(&mut rig);
+            for (name, count) in &counts {
+                let even = *count as usize / assigned.len()..=(*count as usize).div_ceil(assigned.len());
+                let of_topic =
+                    |has: &Partitions| has.iter().filter(|it| it.topic == test_topic_id(name)).count();
+                assert!(assigned.values().all(|has| even.contains(&of_topic(has))), "{name}: {assigned:?}");
+            }
+            let loads = || assigned.values().map(Partitions::len);
+            assert!(loads().max() <= loads().min().map(|fewest| fewest + 1), "{assigned:?}");
+        }
+    }
+}
+
+#[test]
 fn a_join_moves_only_the_new_members_partitions_and_a_failover_moves_none() {
     let mut rig = Rig::with_topics(topics(&[("a", 12)]));
     rig.join_group(share(join_request("m9", &["a"])));

@@ -7,7 +7,7 @@ use quire_engine::group::assignment::{Subscriber, assign};
 use quire_engine::group::topics::Topic;
 use quire_engine::group::{Assignor, Partitions, Topics};
 use quire_engine::{Random, SplitMix64};
-use quire_protocol::{TopicId, TopicPartition, limits};
+use quire_protocol::{TopicId, limits};
 
 use crate::groups::rig::{test_topic_id, topic};
 
@@ -55,30 +55,67 @@ fn unevenness(loads: impl Iterator<Item = usize>) -> usize {
     loads.map(|load| load * load).sum()
 }
 
-/// The model: tries every subscriber for each partition. Returns the least unevenness, and the fewest new owners that reach it.
-fn optimum(members: &Members, partitions: &[TopicPartition], before: &Assignment) -> Option<(usize, usize)> {
+/// Returns how many partitions of the topic each of its subscribers has, in ascending order.
+fn spread(members: &Members, assignment: &Assignment, topic: &Topic) -> Vec<usize> {
+    let subscribers = members.iter().filter(|(_, member)| member.topics.contains(&topic.id));
+    let count = |id| topic.partitions().filter(|it| assignment[id].contains(it)).count();
+    let mut counts = Vec::from_iter(subscribers.map(|(id, _)| count(id)));
+    counts.sort_unstable();
+    counts
+}
+
+fn is_even(spread: &[usize]) -> bool {
+    spread.last().zip(spread.first()).is_none_or(|(most, fewest)| most - fewest <= 1)
+}
+
+/// The model: tries every subscriber for each partition, and keeps the assignments whose [`spread`] of each topic is allowed. Returns
+/// their least unevenness, and the fewest new owners that reach it.
+fn optimum(
+    members: &Members,
+    topics: &[Topic],
+    before: &Assignment,
+    is_allowed: impl Fn(&Topic, &[usize]) -> bool,
+) -> Option<(usize, usize)> {
     // A key has each member's load in one byte.
-    let mut fewest = BTreeMap::from([(0_u64, 0)]);
-    for partition in partitions {
-        let earlier = std::mem::take(&mut fewest);
-        for (index, (id, _)) in
-            members.iter().enumerate().filter(|(_, (_, it))| it.topics.contains(&partition.topic))
-        {
-            let cost = usize::from(before.get(id).is_none_or(|had| !had.contains(partition)));
-            for (loads, received) in &earlier {
-                let best = fewest.entry(loads + (1 << (8 * index))).or_insert(usize::MAX);
+    type Fewest = BTreeMap<u64, usize>;
+    let loads = |key: u64| key.to_le_bytes().map(usize::from);
+    let combine = |earlier: &Fewest, choices: &Fewest| {
+        let mut fewest = Fewest::new();
+        for (loads, received) in earlier {
+            for (more, cost) in choices {
+                let best = fewest.entry(loads + more).or_insert(usize::MAX);
                 *best = (*best).min(received + cost);
             }
         }
+        fewest
+    };
+
+    let mut fewest = Fewest::from([(0, 0)]);
+    for topic in topics {
+        let subscribers =
+            Vec::from_iter(members.iter().enumerate().filter(|(_, (_, it))| it.topics.contains(&topic.id)));
+        if subscribers.is_empty() {
+            continue;
+        }
+        let mut of_topic = Fewest::from([(0, 0)]);
+        for partition in topic.partitions() {
+            let cost = |id| usize::from(before.get(id).is_none_or(|had| !had.contains(&partition)));
+            let choices = subscribers.iter().map(|(index, (id, _))| (1 << (8 * index), cost(*id)));
+            of_topic = combine(&of_topic, &choices.collect());
+        }
+        of_topic.retain(|key, _| {
+            let mut spread = Vec::from_iter(subscribers.iter().map(|(index, _)| loads(*key)[*index]));
+            spread.sort_unstable();
+            is_allowed(topic, &spread)
+        });
+        fewest = combine(&fewest, &of_topic);
     }
-    fewest
-        .into_iter()
-        .map(|(loads, received)| (unevenness(loads.to_le_bytes().into_iter().map(usize::from)), received))
-        .min()
+    fewest.into_iter().map(|(key, received)| (unevenness(loads(key).into_iter()), received)).min()
 }
 
 #[test]
 fn assignment_is_the_most_even_one_with_the_fewest_moves() {
+    let mut evenly_spread = 0;
     for seed in 0..200 {
         let mut random = SplitMix64::new(seed);
         let mut below = |bound: usize| random.next_u64() as usize % bound;
@@ -105,10 +142,75 @@ fn assignment_is_the_most_even_one_with_the_fewest_moves() {
                 "seed {seed}"
             );
             let found = (unevenness(after.values().map(BTreeSet::len)), count_received(&before, &after));
-            assert_eq!(Some(found), optimum(&group, &partitions, &before), "seed {seed}");
+            let best = |is_allowed: &dyn Fn(&Topic, &[usize]) -> bool| {
+                optimum(&group, &topics, &before, is_allowed).expect("an assignment exists")
+            };
+            assert_eq!(found.0, best(&|_, _| true).0, "seed {seed}");
+            assert_eq!(found, best(&|topic, other| other == spread(&group, &after, topic)), "seed {seed}");
+
+            // Different subscriptions can force a choice between even loads and even topics.
+            let with_even_topics = best(&|_, spread| is_even(spread));
+            if with_even_topics.0 == found.0 {
+                assert!(topics.iter().all(|topic| is_even(&spread(&group, &after, topic))), "seed {seed}");
+                assert_eq!(found, with_even_topics, "seed {seed}");
+                evenly_spread += 1;
+            }
             assert_eq!(sticky(&group, &topics, &after), after, "seed {seed}");
             before = after;
         }
+    }
+    assert!(evenly_spread > 200, "{evenly_spread}");
+}
+
+/// In these groups, only some of the subscribers are candidates for a topic.
+#[test]
+fn large_groups_spread_each_topic_and_move_little() {
+    let (mut moved, mut needed) = (0, 0);
+    for seed in 0..20 {
+        let mut random = SplitMix64::new(seed);
+        let mut below = |bound: usize| random.next_u64() as usize % bound;
+        let topics =
+            numbered_topics((0..30).map(|number| 1 + below(if number % 10 == 0 { 150 } else { 12 })));
+        let all = subscription(0..topics.len());
+        let (everyone, mut changed) = (members(40 + below(60), |_| all.clone()), None::<Arc<str>>);
+        let (mut group, mut before) = (everyone.clone(), Assignment::new());
+        for _ in 0..9 {
+            let after = sticky(&group, &topics, &before);
+            assert!(is_even(&distinct_loads(&after)), "seed {seed}");
+            assert!(topics.iter().all(|topic| is_even(&spread(&group, &after, topic))), "seed {seed}");
+            assert_eq!(sticky(&group, &topics, &after), after, "seed {seed}");
+
+            if let Some(changed) = &changed {
+                moved += count_received(&before, &after);
+                needed += after.get(changed).or(before.get(changed)).map_or(0, BTreeSet::len);
+            }
+            before = after;
+
+            // One member leaves, and joins again in the next round.
+            if group.len() < everyone.len() {
+                group = everyone.clone();
+            } else {
+                changed = everyone.keys().nth(below(everyone.len())).cloned();
+                group.retain(|id, _| Some(id) != changed.as_ref());
+            }
+        }
+    }
+    assert!(needed > 500 && moved <= needed + needed / 20, "{moved} partitions moved, instead of {needed}");
+}
+
+#[test]
+fn members_are_given_the_topics_of_their_racks() {
+    let racks = ["east", "west", "west", "east"].map(Arc::<str>::from);
+    let mut topics = numbered_topics([1; 4]);
+    topics.iter_mut().zip(&racks).for_each(|(topic, rack)| topic.racks = vec![[rack.clone()].into()]);
+    let mut group = members(2, |_| subscription(0..4));
+    group.values_mut().zip(&racks).for_each(|(member, rack)| member.rack = Some(rack.clone()));
+
+    let alone = sticky(&members(1, |_| subscription(0..4)), &topics, &Assignment::new());
+    for before in [Assignment::new(), alone] {
+        let expected = [[0, 3], [1, 2]]
+            .map(|of| Partitions::from_iter(of.iter().flat_map(|it| topics[*it].partitions())));
+        assert_eq!(Vec::from_iter(sticky(&group, &topics, &before).into_values()), expected);
     }
 }
 
