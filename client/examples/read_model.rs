@@ -6,7 +6,7 @@ use std::collections::HashMap;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, bail};
-use quire_client::{Client, Position, Profile, Timestamp};
+use quire_client::{Client, ConsumedRecord, Position, Profile, Timestamp};
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
@@ -21,16 +21,23 @@ async fn main() -> anyhow::Result<()> {
         client.consumer().topic(topic).from(Position::Timestamp(since)).follow(true).build().await?;
 
     let mut counts = HashMap::<String, u64>::new();
-    while let Some(record) = consumer.next().await {
-        // If retention has deleted a part of the history, this fails instead of building a wrong model.
-        let record = record?;
+    let mut apply = |batch: Vec<ConsumedRecord>| {
         // A consumer without an end also returns the older records that arrived late.
-        if record.timestamp >= since {
+        for record in batch.iter().filter(|record| record.timestamp >= since) {
             let key = record.key_str().unwrap_or_default();
             let count = counts.entry(key.to_owned()).or_default();
             *count += 1;
             println!("{key} {count}");
         }
+    };
+
+    // If retention has deleted a part of the history, this fails instead of building a wrong model.
+    while let Some(batch) = consumer.catch_up(500).await? {
+        apply(batch);
+    }
+    eprintln!("the model is current");
+    while let Some(batch) = consumer.next_batch(500).await? {
+        apply(batch);
     }
     Ok(())
 }

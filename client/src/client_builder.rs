@@ -90,15 +90,22 @@ impl ClientBuilder {
     }
 
     /// Returns a client without connecting, so that a service can start while its cluster is down. The client connects with its
-    /// first request or [`Client::health`], and until then behaves as in any outage. [`ClientBuilder::wait_for_broker`] has no effect.
+    /// first request or [`Client::health`], and until then behaves as in any outage.
     ///
     /// Before the first connection, [`Client::cluster_id`] and [`Client::principal`] are empty, [`Client::first_broker`] is 0, and
     /// [`Client::transport`] is TCP.
     ///
     /// # Errors
-    /// If there is no usable profile.
+    /// If there is no usable profile, or if [`ClientBuilder::wait_for_broker`] is set.
     pub fn connect_lazy(self) -> Result<Client, Error> {
-        Client::lazy(&self.load_profile()?, self.config)
+        // This pattern has no `..`, so that a new setting cannot be forgotten here.
+        let ClientBuilder { source: _, address: _, config, wait } = &self;
+        if !wait.is_zero() {
+            return Err(Error::InvalidRequest(
+                "connect_lazy does not wait; remove wait_for_broker, or call connect".into(),
+            ));
+        }
+        Client::lazy(&self.load_profile()?, config.clone())
     }
 
     /// Boxed, so that connections are compiled with this crate.

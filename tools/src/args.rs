@@ -200,6 +200,22 @@ mod tests {
     }
 
     #[test]
+    fn consume_flag_without_an_effect_is_rejected() {
+        let parse =
+            |flags: &str| command().try_get_matches_from(format!("quire consume t {flags}").split(' '));
+        for member in ["--instance-id a", "--session-timeout 10s"] {
+            assert!(parse(&format!("{member} --group g")).is_ok());
+            for other in ["--share-group g", "--partition 0", "--until 5", "--merge-by-time"] {
+                assert!(
+                    parse(other).is_ok() && parse(&format!("{member} {other}")).is_err(),
+                    "{member} {other}"
+                );
+            }
+        }
+        assert!(parse("--parse-json --format %s").is_err());
+    }
+
+    #[test]
     fn unused_profile_flag_is_rejected() {
         let ignoring = |line: &str| {
             let matches = command().try_get_matches_from(line.split(' ')).expect("valid");

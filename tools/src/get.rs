@@ -49,7 +49,7 @@ pub struct GetArgs {
     #[arg(long)]
     json: bool,
     /// With --json: write values that are objects, lists, numbers or booleans as JSON, not as strings
-    #[arg(long, requires = "json")]
+    #[arg(long, requires = "json", conflicts_with = "format")]
     parse_json: bool,
     #[command(flatten)]
     schema: SchemaArgs,

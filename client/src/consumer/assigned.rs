@@ -41,6 +41,8 @@ pub(crate) struct AssignedPartitions {
     by_slot: Vec<Option<TopicPartition>>,
     /// Indexes of per-partition buffers that no partition uses at present.
     free: Vec<usize>,
+    /// Where reading stops, if the member has a range. Partitions without an entry are not read.
+    bounds: Option<BTreeMap<TopicPartition, StopBound>>,
 }
 
 #[derive(Debug)]
@@ -110,6 +112,8 @@ impl AssignedPartitions {
             order: PartitionOrder::Turns(None),
             failures: std::collections::VecDeque::new(),
             start_errors: std::collections::VecDeque::new(),
+            deferred_error: None,
+            catch_up_goals: None,
             unfinished: 0,
             growth: None,
             time_slice: Default::default(),
@@ -121,7 +125,25 @@ impl AssignedPartitions {
             partitions: BTreeMap::new(),
             by_slot: Vec::new(),
             free: Vec::new(),
+            bounds: None,
         }
+    }
+
+    /// Reads only these partitions, and only within these bounds.
+    pub(crate) fn limit_to(&mut self, bounds: BTreeMap<TopicPartition, StopBound>) {
+        assert!(self.partitions.is_empty(), "a cursor keeps the bound that it starts with");
+        self.bounds = Some(bounds);
+    }
+
+    /// Returns whether every partition was read to the end of its bound.
+    pub(crate) fn are_at_ends(&self) -> bool {
+        let mut cursors = self.partitions.values().map(|slot| &self.consumer.cursors[slot.index]);
+        cursors.all(|cursor| cursor.is_at_or_past_end(cursor.position()))
+    }
+
+    fn bound_of(&self, id: TopicPartition) -> StopBound {
+        let Some(bounds) = &self.bounds else { return StopBound::default() };
+        bounds.get(&id).copied().unwrap_or(StopBound { end: Some(Offset::ZERO), ..StopBound::default() })
     }
 
     /// Reads these partitions as well.
@@ -140,7 +162,7 @@ impl AssignedPartitions {
             let (reached, has_failed) = (cursor.reached(), cursor.is_finished());
             let start = (!is_paused && !has_failed).then_some(slot.start(reached));
             self.consumer.restart(index, reached, start);
-            if has_failed {
+            if has_failed && !self.consumer.cursors[index].is_finished() {
                 self.consumer.finish(index);
             }
             let topic = Arc::clone(&slot.topic);
@@ -158,13 +180,13 @@ impl AssignedPartitions {
 
     fn add_one(&mut self, addition: &PartitionToRead, share: u64) {
         let PartitionToRead { topic, partition, reached, high_watermark, .. } = addition;
-        let start = reached.start();
         let mut cursor =
-            Cursor::new(Arc::clone(&topic.name), *partition, reached.offset, StopBound::default());
+            Cursor::new(Arc::clone(&topic.name), *partition, reached.offset, self.bound_of(addition.id()));
+        let start = (!cursor.is_finished()).then_some(reached.start());
         let consumer = &mut self.consumer;
         let index = match self.free.pop() {
             Some(index) => {
-                let generation = consumer.buffers.restart(index, Some(start));
+                let generation = consumer.buffers.restart(index, start);
                 consumer.buffers.set_high_watermark(index, *high_watermark);
                 cursor.restart(*reached, generation);
                 consumer.cursors[index] = cursor;
@@ -173,11 +195,12 @@ impl AssignedPartitions {
             None => {
                 cursor.restart(*reached, 0);
                 consumer.cursors.push(cursor);
-                consumer.buffers.add(Some(start), *high_watermark)
+                consumer.buffers.add(start, *high_watermark)
             }
         };
-        consumer.unfinished += 1;
+        consumer.unfinished += usize::from(start.is_some());
         consumer.monitor.add_partition(index, consumer.cursors[index].progress());
+        consumer.monitor.remove_from_backlog(addition.id());
         let fetcher = self.new_fetcher(topic, *partition, index, share);
         let fetcher = self.consumer._fetchers.spawn(fetcher.run());
         let id = addition.id();
@@ -208,7 +231,7 @@ impl AssignedPartitions {
             partition,
             slot,
             buffers: Arc::clone(&self.consumer.buffers),
-            end: None,
+            end: self.bound_of(topic.partition(partition)).end,
             isolation: self.reading.isolation,
             share,
             retry_timeout: self.reading.retry_timeout,
@@ -457,6 +480,7 @@ impl Consumer {
 mod tests {
     use std::task::Waker;
 
+    use futures_util::FutureExt;
     use quire_protocol::batch::Compression;
 
     use super::*;
@@ -603,6 +627,42 @@ mod tests {
         let truncated = ConsumeError::Truncated { topic, partition, offset, end, leader_epoch: None };
         assigned.consumer.recover(truncated).expect("not fatal");
         assert_eq!(assigned.consumer.positions(), [(partition, end)]);
+    }
+
+    #[tokio::test]
+    async fn plain_consumer_catches_up_over_a_compacted_tail() {
+        let mut assigned = with_partitions(1);
+        assigned.consumer.catch_up_goals = Some([(PartitionIndex(0), Offset(12))].into());
+        assigned.receive(test_partition(0), 3, 2, |index| index == 0);
+        let batch = assigned.consumer.catch_up(9).await.expect("readable").expect("it is behind");
+        assert_eq!(Vec::from_iter(batch.iter().map(|record| record.offset.0)), [3, 6]);
+        assert!(assigned.consumer.catch_up(9).now_or_never().is_none(), "the last batch has not arrived");
+
+        assigned.receive(test_partition(0), 9, 1, |_| false);
+        assert_eq!(assigned.consumer.catch_up(9).await, Ok(None));
+    }
+
+    #[tokio::test]
+    async fn error_behind_a_plain_consumers_batch_follows_the_batch() {
+        let mut assigned = with_partitions(1);
+        assigned.receive(test_partition(0), 3, 1, |_| true);
+        assigned.fail_fetcher(0, no_leader_error());
+        assert_eq!(assigned.consumer.next_batch(9).await.expect("records").map(|batch| batch.len()), Some(3));
+        assert_eq!(assigned.consumer.next_batch(9).await, Err(no_leader_error().into()));
+    }
+
+    #[tokio::test]
+    async fn partition_at_the_end_of_its_range_stays_there_when_others_are_added() {
+        let mut assigned = with_partitions(0);
+        let until = |end| StopBound { end: Some(Offset(end)), ..StopBound::default() };
+        assigned.limit_to([(test_partition(0), until(4)), (test_partition(1), until(3))].into());
+        add_partitions(&mut assigned, 0..1);
+        assigned.receive(test_partition(0), 3, 2, |_| true);
+        assert!(!assigned.are_at_ends() && assigned.poll().is_ready() && assigned.poll().is_pending());
+
+        add_partitions(&mut assigned, 1..8);
+        assert!(assigned.are_at_ends() && !(0..8).any(|partition| assigned.is_read(partition)));
+        assert_eq!(assigned.consumer.unfinished, 0);
     }
 
     /// A failed partition must not be counted as unfinished again.

@@ -46,7 +46,8 @@ pub(crate) struct ConsumerOptions {
     /// These replace `from` and `until` in their partitions.
     pub start_offsets: BTreeMap<PartitionIndex, Offset>,
     pub end_offsets: BTreeMap<PartitionIndex, Offset>,
-    pub follow: bool,
+    /// If it is not set, a group follows, and a consumer without one does not.
+    pub follow: Option<bool>,
     pub merge_by_time: bool,
     /// Merges by the times at which a replay plays the records.
     pub is_replay: bool,
@@ -72,7 +73,7 @@ impl ConsumerBuilder {
             until: None,
             start_offsets: BTreeMap::new(),
             end_offsets: BTreeMap::new(),
-            follow: false,
+            follow: None,
             merge_by_time: false,
             is_replay: false,
             memory_bytes: limits::CONSUMER_MEMORY_BYTES_DEFAULT,
@@ -90,7 +91,7 @@ impl ConsumerBuilder {
         self
     }
 
-    /// Only these partitions. Default all.
+    /// Only these partitions, even if [`ConsumerBuilder::start_offsets`] or [`ConsumerBuilder::end_offsets`] name more. Default all.
     #[must_use]
     pub fn partitions(mut self, partitions: impl IntoIterator<Item = PartitionIndex>) -> ConsumerBuilder {
         self.options.partitions = Some(partitions.into_iter().collect());
@@ -143,7 +144,7 @@ impl ConsumerBuilder {
     /// beginning. It can then exceed its memory until each older partition has used up its earlier, larger share.
     #[must_use]
     pub fn follow(mut self, follow: bool) -> ConsumerBuilder {
-        self.options.follow = follow;
+        self.options.follow = Some(follow);
         self
     }
 
@@ -199,43 +200,15 @@ impl ConsumerBuilder {
     /// for leaderless partitions. They start once they have a leader, or fail later.
     pub async fn build(self) -> Result<Consumer, ConsumeError> {
         let ConsumerBuilder { client, options } = self;
-        let begun = Instant::now();
-        let partitions = options.chosen_partitions(&client).await?;
-        let lookups: Vec<_> =
-            partitions.iter().flat_map(|partition| options.positions_to_resolve(*partition)).collect();
-        let waiting = RetryLimits {
-            time_max: options.retry_timeout.saturating_sub(begun.elapsed()),
-            partial_after: partitions
-                .iter()
-                .all(|partition| options.start_without_lookup(*partition).is_some())
-                .then_some(LEADER_WAIT_MAX),
-        };
-        let (topic, mut answers) =
-            offsets::list_with_warnings(waiting, &client, &options.topic, &lookups, options.isolation)
-                .await?;
-        // Reports final errors before retriable ones.
-        let is_final = |answer: &Result<_, OffsetError>| answer.as_ref().is_err_and(OffsetError::is_final);
-        if let Some(at) = answers.iter().position(is_final)
-            && let Err(refused) = answers.swap_remove(at)
-        {
-            return Err(ConsumeError::of_position(refused, &topic));
-        }
-        let mut answers = answers.into_iter();
-        let plans = partitions
-            .iter()
-            .map(|partition| options.plan_partition(*partition, &mut answers))
-            .collect::<Result<Vec<_>, OffsetError>>()
-            .map_err(|refused| ConsumeError::of_position(refused, &topic))?;
-        match options.reject_time_as_offset(&plans) {
-            Some(refused) => Err(ConsumeError::of_position(refused, &topic)),
-            None => Ok(start_consumer(client, &options, &topic, &plans)),
-        }
+        let limit = streams::consume_streams_max(client.brokers().config());
+        let (topic, plans) = options.plan_within(&client, limit).await?;
+        Ok(start_consumer(client, &options, &topic, &plans))
     }
 }
 
 /// Where one partition is read.
 #[derive(Debug)]
-pub(super) struct ReadPlan {
+pub(crate) struct ReadPlan {
     pub partition: PartitionIndex,
     /// How its stream starts; `None` if there is nothing to read.
     pub start: Option<Start>,
@@ -249,12 +222,65 @@ pub(super) struct ReadPlan {
 
 /// A requested start whose records were deleted.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum DeletedStart {
+pub(crate) enum DeletedStart {
     Offset(Offset),
     Time(Timestamp),
 }
 
 impl ConsumerOptions {
+    /// Looks up where each partition is read, for a group.
+    pub(crate) async fn plan(
+        &self,
+        client: &Client,
+    ) -> Result<(Arc<TopicMetadata>, Vec<ReadPlan>), ConsumeError> {
+        self.plan_within(client, usize::MAX).await
+    }
+
+    /// As [`ConsumerOptions::plan`], for at most `limit` partitions.
+    async fn plan_within(
+        &self,
+        client: &Client,
+        limit: usize,
+    ) -> Result<(Arc<TopicMetadata>, Vec<ReadPlan>), ConsumeError> {
+        let begun = Instant::now();
+        let partitions = self.chosen_partitions(client).await?;
+        if partitions.len() > limit {
+            return Err(ConsumeError::TooManyPartitions { partitions: partitions.len(), limit });
+        }
+        let lookups: Vec<_> =
+            partitions.iter().flat_map(|partition| self.positions_to_resolve(*partition)).collect();
+        let waiting = RetryLimits {
+            time_max: self.retry_timeout.saturating_sub(begun.elapsed()),
+            partial_after: partitions
+                .iter()
+                .all(|partition| self.start_without_lookup(*partition).is_some())
+                .then_some(LEADER_WAIT_MAX),
+        };
+        let (topic, mut answers) =
+            offsets::list_with_warnings(waiting, client, &self.topic, &lookups, self.isolation).await?;
+        // Reports final errors before retriable ones.
+        let is_final = |answer: &Result<_, OffsetError>| answer.as_ref().is_err_and(OffsetError::is_final);
+        if let Some(at) = answers.iter().position(is_final)
+            && let Err(refused) = answers.swap_remove(at)
+        {
+            return Err(ConsumeError::of_position(refused, &topic));
+        }
+        let mut answers = answers.into_iter();
+        let plans = partitions
+            .iter()
+            .map(|partition| self.plan_partition(*partition, &mut answers))
+            .collect::<Result<Vec<_>, OffsetError>>()
+            .map_err(|refused| ConsumeError::of_position(refused, &topic))?;
+        match self.reject_time_as_offset(&plans) {
+            Some(refused) => Err(ConsumeError::of_position(refused, &topic)),
+            None => Ok((topic, plans)),
+        }
+    }
+
+    pub(super) fn follows(&self) -> bool {
+        self.follow == Some(true)
+    }
+
     /// Returns the partitions to read, each once.
     async fn chosen_partitions(&self, client: &Client) -> Result<Vec<PartitionIndex>, ConsumeError> {
         if self.topic.is_empty() {
@@ -279,9 +305,13 @@ impl ConsumerOptions {
         if partitions.is_empty() {
             return Err(ConsumeError::InvalidSettings("no partition was given".into()));
         }
-        let limit = streams::consume_streams_max(client.brokers().config());
-        if partitions.len() > limit {
-            return Err(ConsumeError::TooManyPartitions { partitions: partitions.len(), limit });
+        for (setting, offsets) in [("start_offsets", &self.start_offsets), ("end_offsets", &self.end_offsets)]
+        {
+            if !offsets.is_empty() && !partitions.iter().any(|partition| offsets.contains_key(partition)) {
+                return Err(ConsumeError::InvalidSettings(format!(
+                    "{setting} names none of the chosen partitions"
+                )));
+            }
         }
         Ok(partitions)
     }
@@ -297,7 +327,7 @@ impl ConsumerOptions {
     /// Returns the start of a partition that does not need to resolve its position.
     fn start_without_lookup(&self, partition: PartitionIndex) -> Option<(Start, Offset)> {
         match self.start_of(partition) {
-            _ if !self.follow || self.end_of(partition).is_some() => None,
+            _ if !self.follows() || self.end_of(partition).is_some() => None,
             Position::Beginning => Some((Start::Beginning, Offset::ZERO)),
             Position::Offset(offset) => Some((Start::Offset(offset), offset)),
             Position::End | Position::BeforeEnd(_) | Position::Timestamp(_) => None,
@@ -332,7 +362,7 @@ impl ConsumerOptions {
     /// A read from the beginning that stops at the current end looks up that end, and the response includes the log start. A leader does
     /// not confirm its high watermark for a lookup of the beginning, and a new leader's may be too low.
     fn start_to_resolve(&self, partition: PartitionIndex) -> Position {
-        let needs_end = !self.follow || self.end_of(partition) == Some(Position::End);
+        let needs_end = !self.follows() || self.end_of(partition) == Some(Position::End);
         match self.start_of(partition) {
             Position::Beginning if needs_end => Position::End,
             start => start,
@@ -407,7 +437,7 @@ impl ConsumerOptions {
 
     fn stop_bound(&self, from: &FoundOffset, until: Option<&FoundOffset>) -> StopBound {
         let times = self.times();
-        let now_end = (!self.follow).then_some(from.readable_end);
+        let now_end = (!self.follows()).then_some(from.readable_end);
         let end = match self.end_of(from.partition) {
             None => return StopBound { end: now_end, times, times_end: None },
             Some(Position::Beginning) => from.log_start,
@@ -416,7 +446,7 @@ impl ConsumerOptions {
             Some(Position::BeforeEnd(_)) => until.map_or(from.readable_end, |found| found.offset),
             // If the leader cannot say where a past range ends, no later record may ever show it.
             Some(Position::Timestamp(until))
-                if self.follow && (from.details.times_end.is_some() || until > clock::now()) =>
+                if self.follows() && (from.details.times_end.is_some() || until > clock::now()) =>
             {
                 return StopBound { end: None, times, times_end: Some(from.times_end()) };
             }
@@ -428,7 +458,7 @@ impl ConsumerOptions {
 
 impl ReadPlan {
     /// Returns the error for a partition whose start was deleted.
-    fn start_error(&self, topic: &Arc<str>) -> Option<ConsumeError> {
+    pub(crate) fn start_error(&self, topic: &Arc<str>) -> Option<ConsumeError> {
         let ReadPlan { partition, log_start, high_watermark, .. } = *self;
         let topic = Arc::clone(topic);
         Some(match self.deleted? {
@@ -457,7 +487,7 @@ fn start_consumer(
         true => PartitionOrder::ByTime {
             merge: TimestampMerge::new(0),
             fronts: Vec::new(),
-            follow: options.follow,
+            follow: options.follows(),
         },
     };
     let mut consumer = Consumer {
@@ -473,6 +503,8 @@ fn start_consumer(
         order,
         failures: VecDeque::new(),
         start_errors: VecDeque::new(),
+        deferred_error: None,
+        catch_up_goals: None,
         unfinished: 0,
         _fetchers: JoinSet::new(),
     };
@@ -499,6 +531,7 @@ impl Consumer {
             if let Some(error) = plan.start_error(&topic.name) {
                 self.start_errors.push_back(error);
                 cursor.finish(cursor.generation());
+                cursor.mark_failed();
             }
             if let PartitionOrder::Replay(merge) = &mut self.order {
                 merge.add(cursor.is_finished());
@@ -547,7 +580,7 @@ mod tests {
             until,
             start_offsets: BTreeMap::new(),
             end_offsets: BTreeMap::new(),
-            follow,
+            follow: Some(follow),
             merge_by_time: false,
             is_replay: false,
             memory_bytes: 1,

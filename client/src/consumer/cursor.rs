@@ -15,7 +15,7 @@ use super::stats::CursorProgress;
 use super::{ConsumeError, ConsumedRecord, PartitionChain};
 
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct StopBound {
+pub(crate) struct StopBound {
     /// Reading stops before this offset.
     pub end: Option<Offset>,
     /// Records with other timestamps are skipped.
@@ -57,6 +57,8 @@ pub(super) struct Cursor {
     epochs: EpochHistory,
     bound: StopBound,
     is_finished: bool,
+    /// Whether an error has finished it.
+    has_failed: bool,
     /// Frames that are not opened yet.
     frames: Bytes,
     /// The base offsets of those that belong to aborted transactions, ascending.
@@ -108,6 +110,7 @@ impl Cursor {
             epochs: EpochHistory::default(),
             bound,
             is_finished: bound.end.is_some_and(|end| position >= end),
+            has_failed: false,
             frames: Bytes::new(),
             aborted: Vec::new(),
             slice_len: 0,
@@ -156,6 +159,15 @@ impl Cursor {
         self.is_finished
     }
 
+    pub(super) fn has_failed(&self) -> bool {
+        self.has_failed
+    }
+
+    pub(super) fn mark_failed(&mut self) {
+        assert!(self.is_finished, "a failure finishes the cursor");
+        self.has_failed = true;
+    }
+
     /// Returns the offset at which reading stops, if the end is known as an offset.
     pub(super) fn end(&self) -> Option<Offset> {
         self.bound.end
@@ -193,6 +205,7 @@ impl Cursor {
         self.generation = generation;
         (self.position, self.last_epoch) = (position, reached.last_epoch);
         self.is_finished = self.is_at_or_past_end(position);
+        self.has_failed = false;
         self.frames = Bytes::new();
         self.slice_len = 0;
         self.records = None;
@@ -215,7 +228,8 @@ impl Cursor {
         if self.is_finished || self.records.as_ref().is_some_and(|(_, offsets)| self.position < offsets.end) {
             return;
         }
-        while let Ok(frame) = FrameHeader::parse(&self.frames)
+        while !self.is_at_or_past_end(self.position)
+            && let Ok(frame) = FrameHeader::parse(&self.frames)
             && BatchHeader::parse(&self.frames[HEADER_LEN..]).is_ok_and(|header| self.is_hidden(&header))
         {
             self.records = None;
@@ -270,6 +284,10 @@ impl Cursor {
                 Some(Ok(record)) if record.offset < self.position => {}
                 Some(Ok(record)) => {
                     if self.bound.stops_at(&record, self.frame_append_time) {
+                        // Compaction may have removed the last records before the end.
+                        if self.is_at_or_past_end(record.offset) {
+                            self.advance_to(record.offset);
+                        }
                         self.is_finished = true;
                         break;
                     }
@@ -306,8 +324,9 @@ impl Cursor {
         }
     }
 
-    /// Advances the position to the end of the open frame.
+    /// Advances the position over offsets without a record to return, but not beyond the end.
     fn advance_to(&mut self, position: Offset) {
+        let position = self.bound.end.map_or(position, |end| position.min(end).max(self.position));
         (self.position, self.last_epoch) = (position, Some(self.frame_epoch));
         self.publish_progress();
     }
@@ -344,6 +363,7 @@ impl Cursor {
         self.records = None;
         let unread = self.position.max(offsets.start);
         if unread < offsets.end && self.is_at_or_past_end(unread) {
+            self.advance_to(unread);
             self.is_finished = true;
             return CursorStep::Finished;
         }
@@ -488,6 +508,7 @@ pub(super) mod tests {
         let (offsets, then) = drain_offsets(&mut cursor);
         assert_eq!(offsets, [0, 3]);
         assert!(matches!(then, CursorStep::Finished), "5 is gone, and what comes behind it is not asked for");
+        assert_eq!(cursor.position(), Offset(5), "a group commits exactly its range");
     }
 
     #[test]

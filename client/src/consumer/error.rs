@@ -1,6 +1,7 @@
 //! Why a partition cannot be consumed.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use quire_protocol::{ErrorCode, LeaderEpoch, Offset, PartitionIndex, Timestamp};
 
@@ -8,6 +9,8 @@ use crate::error::Error;
 use crate::metadata::TopicMetadata;
 use crate::moment;
 use crate::offsets::OffsetError;
+
+use super::RecordPosition;
 
 /// Why a partition cannot be consumed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -121,6 +124,23 @@ pub enum ConsumeError {
     /// created again.
     #[error(transparent)]
     TopicDeleted(Error),
+    /// The group has processed and committed the member's [range](crate::ConsumerBuilder::group). This is no failure:
+    /// [`GroupConsumer::try_next`](crate::GroupConsumer::try_next) and the `Stream` return `None` instead.
+    #[error("the group has processed its range")]
+    EndOfRange,
+    /// The program has dropped a record from a group's `Stream`, but has kept its value, or a tombstone's key, for the whole poll
+    /// interval. The partition is not committed beyond that record: see [Stream adapters](crate::GroupConsumer#stream-adapters).
+    #[error(
+        "commits have stopped, because the program has kept the value of the record at {record} for {kept_for:.0?}, as a cache does; \
+         store a copy of the bytes instead"
+    )]
+    #[non_exhaustive]
+    ValueKept {
+        /// The record.
+        record: RecordPosition,
+        /// How long it has been the oldest record that the program still has.
+        kept_for: Duration,
+    },
 }
 
 impl ConsumeError {
@@ -156,7 +176,9 @@ impl ConsumeError {
             ConsumeError::UnknownPartition { .. }
             | ConsumeError::CorruptFrame { .. }
             | ConsumeError::TooManyPartitions { .. }
-            | ConsumeError::InvalidSettings(_) => true,
+            | ConsumeError::InvalidSettings(_)
+            | ConsumeError::EndOfRange
+            | ConsumeError::ValueKept { .. } => true,
             ConsumeError::Broker(error) => !error.is_retriable(),
         }
     }
@@ -169,6 +191,16 @@ impl ConsumeError {
                 | ConsumeError::TimeOutOfRange { .. }
                 | ConsumeError::UnreadableBatch { .. }
         )
+    }
+
+    /// Returns the partition whose position this error moves.
+    pub(crate) fn partition_to_reposition(&self) -> Option<(&str, PartitionIndex)> {
+        match self {
+            ConsumeError::OffsetOutOfRange { topic, partition, .. }
+            | ConsumeError::UnreadableBatch { topic, partition, .. }
+            | ConsumeError::Truncated { topic, partition, .. } => Some((topic, *partition)),
+            _ => None,
+        }
     }
 
     /// Returns advice on what to do.
@@ -198,6 +230,10 @@ impl ConsumeError {
             }
             ConsumeError::TooManyPartitions { .. } => {
                 "Choose some of the partitions, and consume the others with other clients.".into()
+            }
+            ConsumeError::EndOfRange => "Read with try_next, which returns None at the end.".into(),
+            ConsumeError::ValueKept { .. } => {
+                "Store Bytes::copy_from_slice(&value). If a handler needs this long, let it keep the whole record.".into()
             }
             ConsumeError::InvalidSettings(_) => "Correct the consumer's settings.".into(),
             ConsumeError::Broker(error) | ConsumeError::TopicDeleted(error) => error.advice(),

@@ -56,7 +56,7 @@ impl TopicGrowth {
         plans: &[ReadPlan],
     ) -> Option<Box<TopicGrowth>> {
         let is_open = |plan: &ReadPlan| plan.bound.end.is_none_or(|end| end > plan.high_watermark);
-        if !options.follow || options.partitions.is_some() || !plans.iter().any(is_open) {
+        if !options.follows() || options.partitions.is_some() || !plans.iter().any(is_open) {
             return None;
         }
         let bound = match options.until {

@@ -8,6 +8,7 @@
 //! Each partition has its own stream and share of the memory, so that one never blocks another.
 
 mod assigned;
+mod batch;
 mod buffer;
 mod builder;
 mod credit;
@@ -33,9 +34,12 @@ mod stats;
 #[cfg(test)]
 mod transaction_tests;
 
-pub(crate) use assigned::{AssignedPartitions, PartitionReader, PartitionToRead, ReadOptions};
+pub(crate) use assigned::{
+    AssignedPartitions, PartitionProgress, PartitionReader, PartitionToRead, ReadOptions,
+};
 pub use builder::ConsumerBuilder;
-pub(crate) use builder::ConsumerOptions;
+pub(crate) use builder::{ConsumerOptions, ReadPlan};
+pub(crate) use cursor::StopBound;
 pub use error::ConsumeError;
 pub(crate) use history::ReadPosition;
 #[cfg(feature = "json")]
@@ -62,6 +66,7 @@ use crate::cooperation::TimeSlice;
 use crate::offsets::{self, RetryLimits};
 use crate::position::Position;
 
+use batch::CatchUpGoals;
 use buffer::{FetchBuffers, FetchStatus, TakeResult};
 use cursor::{Cursor, CursorStep};
 use growth::TopicGrowth;
@@ -116,6 +121,10 @@ pub struct Consumer {
     failures: VecDeque<(usize, ConsumeError)>,
     /// The errors of partitions whose start was deleted. They precede all records.
     start_errors: VecDeque<ConsumeError>,
+    /// The error that ended the last batch. The next request returns it.
+    deferred_error: Option<ConsumeError>,
+    /// Set while [`Consumer::catch_up`] has not caught up.
+    catch_up_goals: Option<CatchUpGoals>,
     /// Partitions that may yet give records.
     unfinished: usize,
     /// Set if the consumer also reads partitions that are added later.
@@ -172,6 +181,8 @@ impl Consumer {
             ConsumeError::InvalidSettings("the broker returned no offset for the position".into())
         })?;
         let offset = answer.map_err(|refused| ConsumeError::of_position(refused, &topic))?.offset;
+        self.deferred_error
+            .take_if(|error| error.partition_to_reposition().is_some_and(|(_, of)| of == partition));
         self.jump(slot, offset);
         Ok(offset)
     }
@@ -243,6 +254,11 @@ impl Consumer {
 
     /// Continues at this position, also after the end or an error. The fetcher starts at `start`, or waits if that is `None`.
     fn restart(&mut self, slot: usize, reached: ReadPosition, start: Option<Start>) {
+        // A truncated log may never reach its earlier end.
+        if reached.offset < self.cursors[slot].position() {
+            self.catch_up_goals = None;
+        }
+
         let cursor = &mut self.cursors[slot];
         let was_finished = cursor.is_finished();
         cursor.restart(reached, self.buffers.restart(slot, start));
@@ -285,6 +301,7 @@ impl Consumer {
                 }
                 CursorStep::Failed(error) => {
                     self.finish(slot);
+                    self.cursors[slot].mark_failed();
                     return AdvanceResult::Nothing(FetchStatus::Failed(error));
                 }
                 CursorStep::SliceNeeded { used } => {
@@ -300,6 +317,9 @@ impl Consumer {
                             if matches!(status, FetchStatus::Ended | FetchStatus::Failed(_)) {
                                 self.finish(slot);
                             }
+                            if matches!(status, FetchStatus::Failed(_)) {
+                                self.cursors[slot].mark_failed();
+                            }
                             return AdvanceResult::Nothing(status);
                         }
                     }
@@ -312,6 +332,33 @@ impl Consumer {
     fn finish(&mut self, slot: usize) {
         self.cursors[slot].finish(self.buffers.restart(slot, None));
         self.unfinished -= 1;
+    }
+
+    #[inline(always)]
+    fn poll_without_yielding(
+        &mut self,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<ConsumedRecord, ConsumeError>>> {
+        if let PartitionOrder::Turns(Some(slot)) = self.order
+            && let Some(record) = self.cursors[slot].next_in_frame()
+        {
+            return Poll::Ready(Some(Ok(record)));
+        }
+
+        if let Some(error) = self.take_waiting_error() {
+            return Poll::Ready(Some(Err(error)));
+        }
+        self.start_added_partitions(context);
+        match self.order {
+            PartitionOrder::Turns(_) => self.poll_round_robin(context).map(|next| next.map(|(_, next)| next)),
+            PartitionOrder::ByTime { .. } => self.poll_by_time(context),
+            PartitionOrder::Replay(_) => self.poll_replay(context),
+        }
+    }
+
+    /// Takes an error that precedes all further records.
+    fn take_waiting_error(&mut self) -> Option<ConsumeError> {
+        self.deferred_error.take().or_else(|| self.take_start_error())
     }
 
     /// Polls the partitions round robin, one slice each. Returns each result with its partition's index.
@@ -414,23 +461,7 @@ impl Stream for Consumer {
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let consumer = self.get_mut();
         std::task::ready!(consumer.time_slice.poll_proceed_sampled(context));
-        if let PartitionOrder::Turns(Some(slot)) = consumer.order
-            && let Some(record) = consumer.cursors[slot].next_in_frame()
-        {
-            return Poll::Ready(Some(Ok(record)));
-        }
-
-        if let Some(error) = consumer.take_start_error() {
-            return Poll::Ready(Some(Err(error)));
-        }
-        consumer.start_added_partitions(context);
-        let polled = match consumer.order {
-            PartitionOrder::Turns(_) => {
-                consumer.poll_round_robin(context).map(|next| next.map(|(_, next)| next))
-            }
-            PartitionOrder::ByTime { .. } => consumer.poll_by_time(context),
-            PartitionOrder::Replay(_) => consumer.poll_replay(context),
-        };
+        let polled = consumer.poll_without_yielding(context);
         if polled.is_pending() {
             consumer.time_slice.end();
         }

@@ -74,6 +74,8 @@ fn merging_consumer(records: &[usize]) -> Consumer {
     let fronts = records.iter().map(|_| None).collect();
     let buffers = Arc::new(FetchBuffers::new(starts));
     Consumer {
+        deferred_error: None,
+        catch_up_goals: None,
         isolation: IsolationLevel::ReadCommitted,
         client: Client::unconnected(),
         topic: "t".into(),

@@ -3,10 +3,12 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
+use std::time::Instant;
 
 use quire_protocol::sync::lock;
-use quire_protocol::{CollectBTree, Offset};
+use quire_protocol::{CollectBTree, Offset, TopicPartition};
 
+use super::PartitionProgress;
 use super::buffer::FetchBuffers;
 
 /// A snapshot of a consumer's counters. They advance with the last record of each batch.
@@ -17,7 +19,7 @@ pub struct ConsumerStats {
     /// records while it collects them.
     pub received: u64,
     /// Offsets between the consumer's positions and the high watermarks, over the partitions that it has now. A high watermark
-    /// may be as old as the last records fetched.
+    /// may be as old as the last records fetched. A member that has just started has [its group's lag](crate::GroupConsumer::lag).
     pub lag: u64,
     /// How often the group has changed this member's assignment, including the first time. 0 without a group.
     pub rebalances: u64,
@@ -40,6 +42,10 @@ struct MonitorState {
     cursors: BTreeMap<usize, Arc<CursorProgress>>,
     /// Records of the partitions that were removed.
     received_of_removed: u64,
+    /// The group's positions at the member's start, in the partitions that the member may still get.
+    backlog: BTreeMap<TopicPartition, PartitionProgress>,
+    /// When a member without partitions stops expecting any.
+    backlog_deadline: Option<Instant>,
     rebalances: u64,
     failed_commits: u64,
     truncations: u64,
@@ -63,6 +69,9 @@ impl ConsumerMonitor {
             failed_commits: state.failed_commits,
             truncations: state.truncations,
         };
+        if buffers.is_some() {
+            stats.lag = state.backlog.values().map(|it| it.high_watermark.since(it.position)).sum();
+        }
         for (slot, cursor) in &state.cursors {
             let high_watermark = buffers.as_ref().map_or(0, |buffers| buffers.high_watermark(*slot).0);
             stats.lag += high_watermark.saturating_sub(cursor.position.load(Ordering::Relaxed));
@@ -88,6 +97,32 @@ impl ConsumerMonitor {
         (state.rebalances, state.failed_commits) = (rebalances, failed_commits);
     }
 
+    /// Counts these partitions in the lag, until the member reads them or turns out not to get them.
+    pub(crate) fn set_backlog(&self, backlog: Vec<PartitionProgress>, deadline: Instant) {
+        let mut state = lock(&self.state);
+        state.backlog = backlog.into_iter().map(|progress| (progress.id, progress)).collect_map();
+        state.backlog_deadline = Some(deadline);
+    }
+
+    pub(crate) fn backlog(&self) -> Vec<PartitionProgress> {
+        lock(&self.state).backlog.values().cloned().collect()
+    }
+
+    /// Removes the partitions of other members from the backlog. A new member has no partitions until others have released them, so an
+    /// empty assignment counts only after the deadline.
+    pub(crate) fn publish_assignment(&self, now: Instant, owns: impl Fn(TopicPartition) -> bool) {
+        let mut state = lock(&self.state);
+        let is_due = state.backlog_deadline.is_none_or(|deadline| deadline <= now);
+        if is_due || state.backlog.keys().any(|id| owns(*id)) {
+            state.backlog.retain(|id, _| owns(*id));
+            state.backlog_deadline = None;
+        }
+    }
+
+    pub(super) fn remove_from_backlog(&self, id: TopicPartition) {
+        lock(&self.state).backlog.remove(&id);
+    }
+
     pub(crate) fn count_truncation(&self) {
         lock(&self.state).truncations += 1;
     }
@@ -108,5 +143,43 @@ impl CursorProgress {
     pub(super) fn publish(&self, position: Offset, received: u64) {
         self.position.store(position.0, Ordering::Relaxed);
         self.received.store(received, Ordering::Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::fixtures::test_partition;
+
+    #[test]
+    fn backlog_counts_until_the_member_has_other_partitions_or_none_for_too_long() {
+        let (buffers, now) = (Arc::new(FetchBuffers::new([])), Instant::now());
+        let deadline = now + Duration::from_secs(60);
+        let started = || {
+            let monitor = ConsumerMonitor::new(&buffers, []);
+            let progress = |partition| PartitionProgress {
+                id: test_partition(partition),
+                topic: "t".into(),
+                position: Offset(2),
+                high_watermark: Offset(9),
+                is_paused: false,
+            };
+            monitor.set_backlog(vec![progress(0), progress(1)], deadline);
+            monitor.publish_assignment(now, |_| false);
+            assert_eq!(monitor.stats().lag, 14);
+            monitor
+        };
+
+        let monitor = started();
+        monitor.publish_assignment(now, |id| id == test_partition(0));
+        assert_eq!(monitor.stats().lag, 7);
+        monitor.publish_assignment(now, |_| false);
+        assert_eq!(monitor.stats().lag, 0, "it was revoked before it was read");
+
+        let monitor = started();
+        monitor.publish_assignment(deadline, |_| false);
+        assert_eq!(monitor.stats().lag, 0);
     }
 }

@@ -38,7 +38,7 @@ impl GroupConsumer {
     }
 
     /// As [`GroupConsumer::next_batch`], but waits for more records until the batch has `records_max`, or until `wait_max` has passed
-    /// since its first record. A rebalance ends the batch early.
+    /// since its first record. A rebalance, or the end of a range, ends the batch early.
     ///
     /// Cancel-safe: if the future is dropped, the next call continues the batch and its time. Every other way to receive returns the
     /// batch's records first. No commit includes them before they are returned.
@@ -139,7 +139,10 @@ impl GroupConsumer {
             self.open_batch.records.push_back(fetched);
         }
         // Revoked partitions that wait for acknowledgements are released between batches.
-        let must_end = self.deferred_error.is_some() || !self.drains.is_empty() || self.failure.is_some();
+        let must_end = self.deferred_error.is_some()
+            || !self.drains.is_empty()
+            || self.failure.is_some()
+            || self.has_read_range();
         if must_end || self.open_batch.records.len() >= records_max { Poll::Ready(()) } else { Poll::Pending }
     }
 
@@ -158,7 +161,7 @@ impl GroupConsumer {
 
         // The partition's next read finds its error again.
         let partition = Some((&*first.topic, first.partition));
-        self.deferred_error.take_if(|error| super::partition_to_reposition(error) == partition);
+        self.deferred_error.take_if(|error| error.partition_to_reposition() == partition);
         let position = self.assigned.position_at(id, first.offset);
         self.assigned.rewind_to_divergence(id, position);
     }

@@ -13,23 +13,27 @@ use tokio::sync::mpsc;
 
 use crate::background::watch_runtime;
 use crate::client::Client;
-use crate::consumer::{AssignedPartitions, ConsumeError, ConsumerBuilder, ConsumerOptions, ReadOptions};
+use crate::consumer::{
+    AssignedPartitions, ConsumeError, ConsumerBuilder, ConsumerOptions, PartitionProgress, ReadOptions,
+};
 use crate::cooperation::TimeSlice;
 use crate::position::Position;
 use crate::retry::{Jitter, with_retries};
 use crate::streams::consume_streams_max;
 
 use super::coordinator::Coordinator;
+use super::held::HeldRecords;
 use super::membership::{Membership, Settings};
 use super::missing_topics::MissingTopics;
 use super::pattern::TopicPattern;
 use super::polls::PollTracker;
 use super::preparing::StartOffsetLookup;
+use super::range::{self, RangeEnds, RangeProgress};
 use super::session::LatestSession;
 use super::stored_offsets::{OffsetSource, StoredOffsets};
 use super::task::{ConsumerLink, Options, Task};
 use super::transactional::TransactionalState;
-use super::{GroupConsumer, GroupPartition, Interval, RecordAcks};
+use super::{GroupConsumer, GroupPartition, Interval, RecordAcks, backlog};
 
 /// A year. Longer intervals make no difference, and could overflow a clock.
 const INTERVAL_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
@@ -74,9 +78,17 @@ pub struct GroupConsumerBuilder {
     pattern: Option<TopicPattern>,
     options: Options,
     reading: ReadOptions,
-    commit_interval: Option<Duration>,
-    /// Whether the plain builder had start or end offsets, which a group cannot honour.
-    has_fixed_offsets: bool,
+    commit_interval: Duration,
+    is_manual: bool,
+    /// The plain builder's topic.
+    topic: Option<String>,
+    /// Why a setting cannot take effect. The start fails with this message.
+    conflict: Option<&'static str>,
+    /// The plain builder's settings, if they have an end.
+    range: Option<ConsumerOptions>,
+    /// The results of the lookups before the start.
+    range_ends: Option<RangeEnds>,
+    backlog: Vec<PartitionProgress>,
     acks: Option<RecordAcks>,
     drain_timeout: Option<Duration>,
     start_offsets: Option<OffsetSource>,
@@ -96,23 +108,74 @@ impl fmt::Debug for GroupConsumerBuilder {
 }
 
 impl ConsumerBuilder {
-    /// Consumes as a member of this group, which assigns the partitions. Keeps the topic,
-    /// [`ConsumerBuilder::from`], isolation level, rack, memory and retry timeout.
+    /// Consumes as a member of this group, which assigns the partitions. The other settings still apply, or the start fails.
+    ///
+    /// # A range
+    /// With [`ConsumerBuilder::until`], [`ConsumerBuilder::end_offsets`] or `follow(false)`, the member processes the records that a
+    /// consumer without a group would return, optionally of some [`ConsumerBuilder::partitions`]. It ends once the group has committed
+    /// them all, and so do a worker pool and a transform. Give all members the same range.
+    ///
+    /// A restarted member continues at the group's offsets. The start fails if one of them is outside the range, so use a new group for
+    /// each range.
+    ///
+    /// The `Stream` waits ten seconds for its last records to be dropped, and then ends without committing those that are left. If your
+    /// handlers can take longer, or an adapter such as `chunks` keeps records, call [`GroupConsumer::commit_sync`] after the end.
+    ///
+    /// ```no_run
+    /// # use quire_client::{Position, Timestamp};
+    /// # async fn run(client: quire_client::Client, from: Timestamp, until: Timestamp) -> Result<(), quire_client::ConsumeError> {
+    /// let hour = client.consumer().topic("orders").from(Position::Timestamp(from)).until(Position::Timestamp(until));
+    /// let mut member = hour.group("repair-17").start().await?;
+    /// while let Some(order) = member.try_next().await? {
+    ///     println!("{:?}", order.value_str());
+    /// }
+    /// member.leave().await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn group(self, name: impl Into<String>) -> GroupConsumerBuilder {
-        let has_fixed_offsets =
-            !self.options.start_offsets.is_empty() || !self.options.end_offsets.is_empty();
-        let ConsumerOptions { topic, from, memory_bytes, retry_timeout, rack, isolation, .. } = self.options;
+        // This pattern has no `..`, so that a new setting cannot be forgotten here.
+        let ConsumerOptions {
+            topic,
+            partitions,
+            from,
+            until,
+            start_offsets,
+            end_offsets,
+            follow,
+            merge_by_time,
+            is_replay,
+            memory_bytes,
+            retry_timeout,
+            rack,
+            isolation,
+        } = self.options.clone();
+        assert!(!is_replay, "a replay does not expose its consumer's builder");
+
+        let has_range = until.is_some() || !end_offsets.is_empty() || follow == Some(false);
+        let conflict = if !start_offsets.is_empty() {
+            Some("a group takes no list in start_offsets; call start_offsets with a function after group")
+        } else if merge_by_time {
+            Some("a group cannot merge partitions that different members read; remove merge_by_time")
+        } else if has_range && follow == Some(true) {
+            Some(
+                "a group's range ends at the latest where the topic ends at the start; remove follow, or until and end_offsets",
+            )
+        } else if partitions.is_some() && !has_range {
+            Some("a group without an end reads all partitions; remove partitions, or add until")
+        } else {
+            None
+        };
+
         let builder = GroupConsumerBuilder::new(self.client, name.into())
             .from(from)
             .isolation_level(isolation)
             .memory_bytes(memory_bytes)
             .retry_timeout(retry_timeout)
             .rack(rack.unwrap_or_default());
-        let builder = GroupConsumerBuilder { has_fixed_offsets, ..builder };
-        match topic.is_empty() {
-            true => builder,
-            false => builder.topics([topic]),
-        }
+        let topic = Some(topic).filter(|topic| !topic.is_empty());
+        let builder = builder.topics(topic.clone());
+        GroupConsumerBuilder { topic, conflict, range: has_range.then_some(self.options), ..builder }
     }
 }
 
@@ -146,8 +209,13 @@ impl GroupConsumerBuilder {
                 rack: None,
                 isolation: IsolationLevel::ReadCommitted,
             },
-            commit_interval: Some(COMMIT_INTERVAL_DEFAULT),
-            has_fixed_offsets: false,
+            commit_interval: COMMIT_INTERVAL_DEFAULT,
+            is_manual: false,
+            topic: None,
+            conflict: None,
+            range: None,
+            range_ends: None,
+            backlog: Vec::new(),
             acks: None,
             drain_timeout: None,
             start_offsets: None,
@@ -295,7 +363,10 @@ impl GroupConsumerBuilder {
     /// when the next one is requested. Default every second.
     #[must_use]
     pub fn commit_interval(mut self, interval: Duration) -> GroupConsumerBuilder {
-        self.commit_interval = Some(interval);
+        if self.is_manual {
+            self.conflict = Some("commit_interval would undo commit_manually; remove one of them");
+        }
+        self.commit_interval = interval;
         self
     }
 
@@ -303,7 +374,7 @@ impl GroupConsumerBuilder {
     /// committed automatically: where the group starts, and offsets without a record after the committed position.
     #[must_use]
     pub fn commit_manually(mut self) -> GroupConsumerBuilder {
-        self.commit_interval = None;
+        self.is_manual = true;
         self
     }
 
@@ -362,18 +433,53 @@ impl GroupConsumerBuilder {
         self
     }
 
-    /// Like [`GroupConsumerBuilder::build`], but first checks that every topic exists.
+    /// Like [`GroupConsumerBuilder::build`], but first checks that every topic exists, and looks up the group's lag and the member's range.
     ///
     /// # Errors
     /// As [`GroupConsumerBuilder::build`]; if a topic does not exist, with the nearest name; if the pattern is invalid; or if no
-    /// broker responds within the retry timeout.
+    /// broker responds within the retry timeout. With a range, also as [`ConsumerBuilder::build`], if the range's first records were
+    /// deleted, or if the group has committed an offset outside the range.
     ///
     /// # Panics
     /// If it is not called on a tokio runtime.
-    pub async fn start(self) -> Result<GroupConsumer, ConsumeError> {
-        self.check_settings()?;
+    pub async fn start(mut self) -> Result<GroupConsumer, ConsumeError> {
+        self.check_own_loop_settings()?;
         self.check_topics(self.options.retry_timeout).await?;
+        self.resolve_range(self.options.retry_timeout).await?;
+        self.look_up_backlog().await;
         self.build()
+    }
+
+    /// Looks up the ends of the member's range, if it has one. Waits for brokers for up to `time_max`.
+    pub(crate) async fn resolve_range(&mut self, time_max: Duration) -> Result<(), ConsumeError> {
+        let Some(range) = self.range.clone() else { return Ok(()) };
+        let Options { from, isolation, .. } = self.options;
+        let range = ConsumerOptions { from, isolation, retry_timeout: time_max.min(INTERVAL_MAX), ..range };
+        let topics = Box::pin(self.subscribed_topics(time_max)).await?;
+        self.range_ends = Some(Box::pin(range::resolve(&self.coordinator(), topics, range)).await?);
+        Ok(())
+    }
+
+    pub(crate) async fn look_up_backlog(&mut self) {
+        let Options { from, isolation, .. } = self.options;
+        let topics = Box::pin(self.subscribed_topics(Duration::ZERO)).await.unwrap_or_default();
+        self.backlog = Box::pin(backlog::look_up(&self.coordinator(), &topics, from, isolation)).await;
+    }
+
+    /// Returns the named topics, and those that match the pattern now.
+    async fn subscribed_topics(&self, time_max: Duration) -> Result<Vec<String>, ConsumeError> {
+        let mut topics = self.settings.topics.clone();
+        if let Some(pattern) = &self.pattern {
+            let what = format!("the member of group \"{}\" cannot start yet", self.settings.group);
+            let matching = || pattern.matching_topics(&self.client);
+            let matched = with_retries(self.client.backoff(), &what, time_max, matching).await?;
+            topics.extend(matched.into_iter().filter(|topic| !self.settings.topics.contains(topic)));
+        }
+        Ok(topics)
+    }
+
+    fn coordinator(&self) -> Coordinator {
+        Coordinator::new(self.client.clone(), self.settings.group.clone())
     }
 
     /// Checks that the topics exist and that the pattern is valid. Waits for a broker for up to `time_max`.
@@ -396,32 +502,65 @@ impl GroupConsumerBuilder {
     ///
     /// # Errors
     /// If the group name is invalid, no topic is given, a string has control characters, a duration is
-    /// zero, or the system refuses the thread for heartbeats.
+    /// zero, a setting cannot take effect, or the system refuses the thread for heartbeats. A range needs [`GroupConsumerBuilder::start`].
     ///
     /// # Panics
     /// If it is not called on a tokio runtime.
     pub fn build(self) -> Result<GroupConsumer, ConsumeError> {
-        self.check_settings()?;
-        let drain_timeout = self.capped_drain_timeout();
-        let GroupConsumerBuilder { client, settings, options, reading, commit_interval, .. } = self;
+        self.check_own_loop_settings()?;
+        self.build_checked()
+    }
+
+    pub(crate) fn build_checked(self) -> Result<GroupConsumer, ConsumeError> {
+        let (drain_timeout, coordinator) = (self.capped_drain_timeout(), Arc::new(self.coordinator()));
+        // This pattern has no `..`, so that a new setting cannot be forgotten here.
+        let GroupConsumerBuilder {
+            client,
+            settings,
+            pattern,
+            options,
+            reading,
+            commit_interval,
+            is_manual,
+            topic: _,
+            conflict: _,
+            range,
+            range_ends,
+            backlog,
+            acks,
+            drain_timeout: _,
+            start_offsets,
+            on_assigned,
+            on_revoked,
+        } = self;
+        if range.is_some() && range_ends.is_none() {
+            let why =
+                "until, end_offsets and follow(false) need the topic's offsets; call start in place of build";
+            return Err(ConsumeError::InvalidSettings(why.into()));
+        }
+
         let settings = Settings {
             session_timeout: settings.session_timeout.min(limits::GROUP_SESSION_MAX),
             rebalance_timeout: settings.rebalance_timeout.min(limits::GROUP_REBALANCE_MAX),
             ..settings
         };
         let options = Options { poll_interval: options.poll_interval.min(INTERVAL_MAX), ..options };
-        let commit_interval = commit_interval.map(|every| every.min(INTERVAL_MAX));
+        let held = HeldRecords::new(options.poll_interval);
         let poll_timer = Interval::new((options.poll_interval / 3).max(Duration::from_millis(1)));
         let (now, retry_timeout) = (Instant::now(), options.retry_timeout);
-        let coordinator = Arc::new(Coordinator::new(client.clone(), settings.group.clone()));
-        let assigned = AssignedPartitions::new(client.clone(), reading);
+        let mut assigned = AssignedPartitions::new(client.clone(), reading);
+        assigned.monitor().set_backlog(backlog, now + settings.rebalance_timeout);
+        let range = range_ends.map(|RangeEnds { bounds, goals }| {
+            assigned.limit_to(bounds);
+            RangeProgress::new(goals, retry_timeout)
+        });
         let polls = Arc::new(PollTracker::new(now));
         let session = Arc::<LatestSession>::default();
         let (events, event_receiver) = mpsc::unbounded_channel();
         let (commands, commanded) = mpsc::unbounded_channel();
 
         let background = client.background()?;
-        let matched = match self.pattern {
+        let matched = match pattern {
             Some(pattern) => pattern.watch(background.client.clone(), settings.topics.clone()),
             None => stream::pending().boxed(),
         };
@@ -465,25 +604,37 @@ impl GroupConsumerBuilder {
             deferred_event: None,
             commit_result: None,
             is_paused: false,
-            stored_offsets: self.start_offsets.map(|source| StoredOffsets::new(source, retry_timeout)),
+            stored_offsets: start_offsets.map(|source| StoredOffsets::new(source, retry_timeout)),
             time_slice: TimeSlice::default(),
             polls,
             poll_timer,
-            commit_timer: Interval::new(commit_interval.unwrap_or(COMMIT_INTERVAL_DEFAULT)),
-            is_manual: commit_interval.is_none(),
+            commit_timer: Interval::new(commit_interval.min(INTERVAL_MAX)),
+            is_manual,
             processed: Default::default(),
             current: Vec::new(),
-            held: Default::default(),
+            held,
             open_batch: Default::default(),
             deferred_error: None,
             drain_timeout,
             drains: Vec::new(),
-            acks: self.acks,
-            on_assigned: self.on_assigned,
-            on_revoked: self.on_revoked,
+            acks,
+            on_assigned,
+            on_revoked,
             failure: None,
+            range,
             transactional: TransactionalState::new(retry_timeout),
         })
+    }
+
+    /// As [`GroupConsumerBuilder::check_settings`], for a member without a worker pool.
+    pub(crate) fn check_own_loop_settings(&self) -> Result<(), ConsumeError> {
+        self.check_settings()?;
+        if self.drain_timeout.is_some() && self.acks.is_none() {
+            let why =
+                "drain_timeout waits for acknowledgements; remove it, or add commit_acknowledged or workers";
+            return Err(ConsumeError::InvalidSettings(why.into()));
+        }
+        Ok(())
     }
 
     pub(crate) fn check_settings(&self) -> Result<(), ConsumeError> {
@@ -493,13 +644,20 @@ impl GroupConsumerBuilder {
         if settings.topics.is_empty() && self.pattern.is_none() {
             return invalid("no topic was given for the group to consume");
         }
-        if self.has_fixed_offsets {
-            return invalid(
-                "a group takes no list of start or end offsets; call start_offsets with a function after group",
-            );
+        if let Some(conflict) = self.conflict {
+            return invalid(conflict);
+        }
+        if let Some(topic) = self.topic.as_ref().filter(|topic| !settings.topics.contains(topic)) {
+            return invalid(&format!("topics has replaced the topic \"{topic}\"; name all topics there"));
+        }
+        if self.range.is_some() && self.is_manual {
+            return invalid("a range ends when the group has committed it; remove commit_manually, or until");
+        }
+        if self.range.is_some() && self.start_offsets.is_some() {
+            return invalid("a range continues at the group's offsets; remove start_offsets, or until");
         }
         let times = [settings.session_timeout, settings.rebalance_timeout, options.poll_interval];
-        if times.iter().any(Duration::is_zero) || commit_interval.is_some_and(|every| every.is_zero()) {
+        if times.iter().any(Duration::is_zero) || commit_interval.is_zero() {
             return invalid("the timeouts and intervals of a consumer must be longer than 0");
         }
         Ok(())
@@ -535,7 +693,7 @@ impl GroupConsumerBuilder {
 
     /// Returns the commit interval; `None` with manual commits.
     pub(crate) fn configured_commit_interval(&self) -> Option<Duration> {
-        self.commit_interval
+        (!self.is_manual).then_some(self.commit_interval)
     }
 
     pub(crate) fn request_retry_timeout(&self) -> Duration {
@@ -548,7 +706,7 @@ impl GroupConsumerBuilder {
 
     /// Returns whether the application has chosen to decide which records are committed.
     pub(crate) fn has_custom_commits(&self) -> bool {
-        self.commit_interval.is_none() || self.acks.is_some()
+        self.is_manual || self.acks.is_some()
     }
 }
 

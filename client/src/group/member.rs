@@ -91,6 +91,20 @@ impl Member {
         self.consumer.commit_timer.poll(context)
     }
 
+    pub(crate) fn has_read_range(&self) -> bool {
+        self.consumer.has_read_range()
+    }
+
+    /// Is ready with [`ConsumeError::EndOfRange`] once the group has committed the member's range, or with the error of that check.
+    pub(crate) fn poll_range_committed(&mut self, context: &mut Context<'_>) -> Poll<ConsumeError> {
+        self.consumer.poll_range_committed(context)
+    }
+
+    /// Returns the group's lag at the start, in the partitions that the member does not read yet but may get.
+    pub(crate) fn backlog(&self) -> u64 {
+        self.consumer.monitor().backlog().iter().map(|it| it.high_watermark.since(it.position)).sum()
+    }
+
     /// Returns a partition that may have new records or an error.
     pub(crate) fn poll_readable(&mut self, context: &Context<'_>) -> Poll<TopicPartition> {
         self.consumer.assigned.poll_readable(context)

@@ -9,6 +9,7 @@
 //! The task runs on the client's [heartbeat thread](crate::background). Records do not pass it.
 
 mod acks;
+mod backlog;
 mod batch;
 mod builder;
 mod commits;
@@ -23,6 +24,7 @@ mod monitor;
 mod pattern;
 mod polls;
 mod preparing;
+mod range;
 mod session;
 mod stored_offsets;
 mod task;
@@ -58,6 +60,7 @@ use coordinator::Coordinator;
 use drain::Drain;
 use held::HeldRecords;
 use polls::PollTracker;
+use range::RangeProgress;
 use session::LatestSession;
 use stored_offsets::StoredOffsets;
 use task::{Command, Event};
@@ -94,7 +97,8 @@ pub struct GroupLag {
     pub is_paused: bool,
 }
 
-/// An endless [`Stream`] of the assigned partitions' records. Created by [`GroupConsumerBuilder::build`].
+/// A [`Stream`] of the assigned partitions' records, which ends only if the member has a [range](crate::ConsumerBuilder::group). Created
+/// by [`GroupConsumerBuilder::start`].
 ///
 /// # Delivery
 /// Every record is delivered **at least once** to a member of the group. A record counts as processed when the next one is
@@ -135,7 +139,8 @@ pub struct GroupLag {
 /// ```
 ///
 /// Keep the record until its work is done. A clone of the record, of its `topic`, of its `value` or of a tombstone's `key` holds the
-/// partition's commits back too, so copy the bytes that you store. [`GroupConsumer::commit`] and [`RecordAcks`] do not wait for a drop.
+/// partition's commits back too, so copy the bytes that you store. If a value outlives its record and blocks the commits for the poll
+/// interval, the stream returns [`ConsumeError::ValueKept`]. [`GroupConsumer::commit`] and [`RecordAcks`] do not wait for a drop.
 ///
 /// [`GroupConsumer::next`] and [`GroupConsumer::next_batch`] do not wait for it either. A loop that sends their records to a channel or
 /// a new task needs [`RecordAcks`], or must read through the `Stream`.
@@ -194,6 +199,8 @@ pub struct GroupConsumer {
     on_assigned: Option<RebalanceListener>,
     on_revoked: Option<RebalanceListener>,
     failure: Option<Error>,
+    /// Set if the member ends after a range.
+    range: Option<RangeProgress>,
     transactional: TransactionalState,
 }
 
@@ -213,18 +220,21 @@ impl GroupConsumer {
     /// Cancel-safe: no record is lost when the future is dropped.
     ///
     /// # Errors
-    /// See [`GroupConsumer`].
+    /// See [`GroupConsumer`]. A member with a range returns [`ConsumeError::EndOfRange`] at its end.
     pub async fn next(&mut self) -> Result<ConsumedRecord, ConsumeError> {
         std::future::poll_fn(|context| self.poll_record(context)).await
     }
 
     /// Like [`GroupConsumer::next`], with the signature of [`Consumer::try_next`](crate::Consumer::try_next).
-    /// Never returns `None`: a group has no end.
+    /// Returns `None` only at the end of a [range](crate::ConsumerBuilder::group).
     ///
     /// # Errors
     /// See [`GroupConsumer`].
     pub async fn try_next(&mut self) -> Result<Option<ConsumedRecord>, ConsumeError> {
-        self.next().await.map(Some)
+        match self.next().await {
+            Err(ConsumeError::EndOfRange) => Ok(None),
+            next => next.map(Some),
+        }
     }
 
     /// Returns the group's name.
@@ -244,9 +254,13 @@ impl GroupConsumer {
     }
 
     /// Returns the lag of each of the member's partitions.
+    ///
+    /// Until its first partitions arrive, a member has the lag that the group had at [`GroupConsumerBuilder::start`], in all partitions.
+    /// That ends after the rebalance timeout if it gets none. A member from [`GroupConsumerBuilder::build`] has no entries until then.
     pub fn lag(&self) -> Vec<GroupLag> {
         let unreturned = self.open_batch.first_offsets();
-        let partition_progress = self.assigned.partition_progress().into_iter();
+        let partition_progress =
+            self.assigned.partition_progress().into_iter().chain(self.monitor().backlog());
         partition_progress
             .map(|progress| {
                 let position = unreturned.get(&progress.id).copied().unwrap_or(progress.position);
@@ -399,7 +413,7 @@ impl GroupConsumer {
     /// on. `quire group reset` sets a group back. Only an offset that a Kafka client committed is replaced by any commit.
     pub fn seek(&mut self, topic: &str, partition: PartitionIndex, offset: Offset) -> bool {
         let Some(id) = self.assigned.find_partition(topic, partition) else { return false };
-        self.deferred_error.take_if(|error| partition_to_reposition(error) == Some((topic, partition)));
+        self.deferred_error.take_if(|error| error.partition_to_reposition() == Some((topic, partition)));
         if let Some(acks) = &self.acks {
             acks.skip_if_passed(id, offset);
         }
@@ -501,7 +515,16 @@ impl GroupConsumer {
         }
 
         self.poll_commit(context);
-        if self.is_paused { Poll::Pending } else { self.poll_fetched(context) }
+        if self.is_paused {
+            return Poll::Pending;
+        }
+        match self.poll_fetched(context) {
+            Poll::Pending => self.poll_end_of_range(context).map(Err),
+            fetched => {
+                self.note_fetched();
+                fetched
+            }
+        }
     }
 
     fn poll_fetched(&mut self, context: &mut Context<'_>) -> Poll<Result<FetchedRecord, ConsumeError>> {
@@ -581,7 +604,7 @@ impl GroupConsumer {
     fn take_gaps(&mut self) -> Offsets {
         let mut gaps = Offsets::new();
         // An unreadable batch is not committed before the application has received its error.
-        let unreported = self.deferred_error.as_ref().and_then(partition_to_reposition);
+        let unreported = self.deferred_error.as_ref().and_then(ConsumeError::partition_to_reposition);
         let unreported =
             unreported.and_then(|(topic, partition)| self.assigned.find_partition(topic, partition));
         let unreturned = self.open_batch.first_offsets();
@@ -683,7 +706,13 @@ impl Stream for GroupConsumer {
 
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let consumer = self.get_mut();
-        let mut next = std::task::ready!(consumer.poll_record(context));
+        if let Some(error) = consumer.held.check_for_kept_value(Instant::now()) {
+            return Poll::Ready(Some(Err(error)));
+        }
+        let mut next = match std::task::ready!(consumer.poll_record(context)) {
+            Err(ConsumeError::EndOfRange) => return Poll::Ready(None),
+            next => next,
+        };
 
         // With manual commits or with acknowledgements, the application says which records are processed.
         let is_automatic = !consumer.is_manual && consumer.acks.is_none();
@@ -714,16 +743,6 @@ impl Interval {
             self.due.as_mut().reset(tokio::time::Instant::now() + self.every);
         }
         was_due
-    }
-}
-
-/// Returns the partition whose position this error moves.
-fn partition_to_reposition(error: &ConsumeError) -> Option<(&str, PartitionIndex)> {
-    match error {
-        ConsumeError::OffsetOutOfRange { topic, partition, .. }
-        | ConsumeError::UnreadableBatch { topic, partition, .. }
-        | ConsumeError::Truncated { topic, partition, .. } => Some((topic, *partition)),
-        _ => None,
     }
 }
 

@@ -67,7 +67,7 @@ pub(super) struct StartOffsetLookup {
     pub time_max: Duration,
 }
 
-type CommittedOffsets = BTreeMap<TopicPartition, CommittedOffset>;
+pub(super) type CommittedOffsets = BTreeMap<TopicPartition, CommittedOffset>;
 
 #[derive(Debug, Clone, Copy)]
 pub(super) struct CommittedOffset {
@@ -182,6 +182,7 @@ impl StartOffsetLookup {
     }
 }
 
+/// Returns the group's offsets in these partitions, or all its offsets if none is named.
 pub(super) async fn fetch_committed(
     coordinator: &Coordinator,
     time_max: Duration,

@@ -48,7 +48,7 @@ pub(super) fn test_consumer(is_manual: bool) -> GroupConsumer {
         is_manual,
         processed: Offsets::new(),
         current: Vec::new(),
-        held: HeldRecords::default(),
+        held: HeldRecords::new(HOUR),
         open_batch: OpenBatch::default(),
         deferred_error: None,
         drain_timeout: None,
@@ -57,6 +57,7 @@ pub(super) fn test_consumer(is_manual: bool) -> GroupConsumer {
         on_assigned: None,
         on_revoked: None,
         failure: None,
+        range: None,
         transactional: TransactionalState::new(Duration::ZERO),
     }
 }

@@ -242,6 +242,11 @@ impl GroupConsumer {
 
         let polled = if self.may_be_fenced(now) { Poll::Pending } else { self.poll_fetched(context) };
         if polled.is_pending() {
+            if self.has_read_range()
+                && let Poll::Ready(end) = self.poll_range_committed(context)
+            {
+                return Poll::Ready(TransformEvent::Error(end));
+            }
             self.start_waiting(context);
         }
         let polled = polled.map_ok(|fetched| self.deliver(fetched));

@@ -104,8 +104,8 @@ impl WorkerPoolBuilder {
         self
     }
 
-    /// Starts the pool, and runs it until `shutdown` completes. Then drains it, leaves the group, and returns the final statistics.
-    /// If the cluster is down at the start, it waits and logs warnings.
+    /// Starts the pool, and runs it until `shutdown` completes or its [range](crate::ConsumerBuilder::group) is processed. Then drains it,
+    /// leaves the group, and returns the final statistics. If the cluster is down at the start, it waits and logs warnings.
     ///
     /// # Errors
     /// As [`WorkerPoolBuilder::start`], except for an outage, and as [`WorkerPool::run_until`].
@@ -137,7 +137,8 @@ impl WorkerPoolBuilder {
     }
 
     /// Starts the pool in the background without waiting for a broker, so that a service can start while its cluster is down. Topics
-    /// that do not exist yet are consumed as soon as they do. [`WorkerPool::run_until`] returns the errors of the start.
+    /// that do not exist yet are consumed as soon as they do, unless the pool has a range. [`WorkerPool::run_until`] returns the
+    /// errors of the start.
     ///
     /// # Errors
     /// If a setting is invalid.
@@ -154,26 +155,26 @@ impl WorkerPoolBuilder {
     }
 
     async fn start_within(
-        self,
+        mut self,
         time_max: Duration,
         job_factory: JobFactory,
     ) -> Result<WorkerPool, PoolError> {
         self.check_settings()?;
         self.group.check_topics(time_max).await?;
-        Box::pin(self.prepare_dead_letter_topic(time_max)).await?;
+        Box::pin(self.prepare(time_max)).await?;
 
         let handle = PoolHandle::new();
         let driver = self.into_driver(job_factory, handle.clone())?;
         Ok(WorkerPool::new(handle, tokio::spawn(driver.run())))
     }
 
-    fn start_in_background(self, job_factory: JobFactory) -> Result<WorkerPool, PoolError> {
+    fn start_in_background(mut self, job_factory: JobFactory) -> Result<WorkerPool, PoolError> {
         self.check_settings()?;
         let handle = PoolHandle::new();
         let of_task = handle.clone();
         let task = tokio::spawn(async move {
             let prepared = tokio::select! {
-                prepared = self.prepare_dead_letter_topic(Duration::MAX) => prepared,
+                prepared = self.prepare(Duration::MAX) => prepared,
                 () = of_task.wait_for_stop() => return Ok(PoolStats::default()),
             };
             let group = self.group.group_name().to_owned();
@@ -186,17 +187,26 @@ impl WorkerPoolBuilder {
         Ok(WorkerPool::new(handle, task))
     }
 
-    fn into_driver(mut self, job_factory: JobFactory, handle: PoolHandle) -> Result<Driver, PoolError> {
+    async fn prepare(&mut self, time_max: Duration) -> Result<(), PoolError> {
         self.group.exclude_from_pattern(&self.dead_letter_topic);
-        let group = self.group.drain_timeout(self.limits.drain_timeout);
+        self.group.resolve_range(time_max).await?;
+        self.prepare_dead_letter_topic(time_max).await?;
+        self.group.look_up_backlog().await;
+        Ok(())
+    }
+
+    fn into_driver(self, job_factory: JobFactory, handle: PoolHandle) -> Result<Driver, PoolError> {
+        // This pattern has no `..`, so that a new setting cannot be forgotten here. The job factory has the attempt timeout.
+        let WorkerPoolBuilder { group, limits, attempt_timeout: _, dead_letter_topic } = self;
+        let group = group.drain_timeout(limits.drain_timeout);
         let limits = Limits {
-            records: self.limits.records.min(RECORDS_IN_HAND_MAX),
+            records: limits.records.min(RECORDS_IN_HAND_MAX),
             drain_timeout: group.capped_drain_timeout().unwrap_or_default(),
-            ..self.limits
+            ..limits
         };
-        let dead_letters = DeadLetterWriter::new(group.client(), &self.dead_letter_topic);
+        let dead_letters = DeadLetterWriter::new(group.client(), &dead_letter_topic);
         let (member, scheduler) =
-            (Member::new(group.build()?), Scheduler::new(limits, Jitter::from_entropy()));
+            (Member::new(group.build_checked()?), Scheduler::new(limits, Jitter::from_entropy()));
         Ok(Driver::new(member, scheduler, job_factory, dead_letters, handle))
     }
 

@@ -61,6 +61,7 @@ impl Driver {
     ) -> Driver {
         let mut idle_checks = tokio::time::interval(CHECK_INTERVAL);
         idle_checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        handle.update_stats(|stats| stats.lag = member.backlog());
         Driver {
             member,
             scheduler,
@@ -132,6 +133,7 @@ impl Driver {
             self.read_partition(now, id);
             self.execute_actions();
         }
+        self.stop_at_end_of_range(context, now);
         self.publish_counts();
         while self.idle_checks.poll_tick(context).is_ready() {
             self.check_idle_workers(now);
@@ -145,6 +147,26 @@ impl Driver {
             context.waker().wake_by_ref();
         }
         Poll::Pending
+    }
+
+    fn stop_at_end_of_range(&mut self, context: &mut Context<'_>, now: Instant) {
+        if self.is_stopping || self.scheduler.counts().records > 0 || !self.member.has_read_range() {
+            return;
+        }
+
+        self.commit_positions();
+        match self.member.poll_range_committed(context) {
+            Poll::Ready(ConsumeError::EndOfRange) => {
+                self.handle.update_stats(|stats| stats.has_finished_range = true);
+                self.start_shutdown(now);
+            }
+            Poll::Ready(error) => {
+                self.on_read_error(now, error);
+                context.waker().wake_by_ref();
+            }
+            Poll::Pending => {}
+        }
+        self.execute_actions();
     }
 
     /// Returns whether the scheduler's deadline has passed.
@@ -385,7 +407,7 @@ impl Driver {
             let position = self.scheduler.committable(self.partitions.get(&id)?.assignment)?;
             Some(high_watermark.0.saturating_sub(position.offset.0))
         };
-        let lag = self.member.high_watermarks().filter_map(lag_of).sum();
+        let lag = self.member.high_watermarks().filter_map(lag_of).sum::<u64>() + self.member.backlog();
         self.handle.update_stats(|stats| stats.lag = lag);
     }
 }

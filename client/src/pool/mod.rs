@@ -109,7 +109,8 @@ pub struct PoolStats {
     /// Partitions that the member processes.
     pub partitions: usize,
     /// Offsets from the oldest unfinished record to the last known high watermark, over those partitions. Updated every commit
-    /// interval. A member of a share group counts the unfinished records of its partitions, also those of other members.
+    /// interval. A pool that has just started has [its group's lag](crate::GroupConsumer::lag). A member of a share group counts the
+    /// unfinished records of its partitions, also those of other members.
     pub lag: u64,
     /// Partitions that were given up with a started record unfinished, so that their next member repeats records. A member of a share
     /// group counts the handlers that its shutdown cancelled.
@@ -132,6 +133,8 @@ pub struct PoolStats {
     pub failed_commits: u64,
     /// Records whose lock a member of a share group lost before its acknowledgement was confirmed. They may be delivered again.
     pub lost_records: u64,
+    /// Whether the group has committed the pool's whole [range](crate::ConsumerBuilder::group). A shutdown can end the pool before that.
+    pub has_finished_range: bool,
 }
 
 impl WorkerPool {
@@ -162,8 +165,8 @@ impl WorkerPool {
         self.handle.stats()
     }
 
-    /// Waits until `shutdown` completes, a handle stops the pool, or the pool fails. Returns the final statistics after the pool has
-    /// drained its partitions and left its group.
+    /// Waits until `shutdown` completes, a handle stops the pool, its range is processed, or the pool fails. Returns the final statistics
+    /// after the pool has drained its partitions and left its group.
     ///
     /// # Errors
     /// If reading failed with a fatal error, a dead letter was rejected, or the last commit failed.

@@ -186,7 +186,7 @@ impl ProducerBuilder {
     }
 
     /// Whether batches carry sequence numbers, so that a retry is not appended twice. Default yes; it costs
-    /// one request before the first record. Ignored under [`Acks::None`], which never retries.
+    /// one request before the first record. A producer with [`Acks::None`] never retries, so it needs no numbers.
     #[must_use]
     pub fn idempotent(mut self, is_idempotent: bool) -> ProducerBuilder {
         self.options.is_idempotent = is_idempotent;

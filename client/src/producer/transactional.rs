@@ -7,8 +7,9 @@ use quire_protocol::batch::ProducerIdentity;
 use quire_protocol::stream::Acks;
 use quire_protocol::sync::lock;
 
-use super::{Producer, ProducerBuilder, SendError};
+use super::{Producer, ProducerBuilder, ProducerOptions, SendError};
 use crate::client::Client;
+use crate::error::Error;
 
 /// A transactional id, and the producer id and epoch of its current transaction.
 #[derive(Debug)]
@@ -45,10 +46,33 @@ impl ProducerBuilder {
         self.options.delivery_timeout
     }
 
+    /// Fails for a setting that transactions cannot honour.
+    pub(crate) fn check_transactional(&self) -> Result<(), Error> {
+        // This pattern has no `..`, so that a new setting cannot be forgotten here.
+        let ProducerOptions {
+            acks,
+            is_idempotent,
+            linger: _,
+            batch_bytes: _,
+            compression: _,
+            memory_bytes: _,
+            delivery_timeout: _,
+            partitioner: _,
+            injector: _,
+            transactional: _,
+        } = self.options;
+        let why = match (acks, is_idempotent) {
+            (Acks::All, true) => return Ok(()),
+            (Acks::All, false) => "a transactional producer is always idempotent; remove idempotent(false)",
+            _ => "a transactional producer always uses Acks::All; remove acks",
+        };
+        Err(Error::InvalidRequest(why.into()))
+    }
+
     /// Builds a producer whose batches all belong to transactions.
     pub(crate) fn build_transactional(mut self, identity: Arc<TransactionalIdentity>) -> Producer {
         self.options.transactional = Some(identity);
-        self.acks(Acks::All).idempotent(true).build()
+        self.build()
     }
 }
 

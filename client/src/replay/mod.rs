@@ -228,13 +228,14 @@ impl ReplayBuilder {
     /// reachable.
     pub async fn build(self) -> Result<Replay, ConsumeError> {
         let schedule = self.schedule()?;
-        let mut consumer = self.consumer;
+        // This pattern has no `..`, so that a new setting cannot be forgotten here. The schedule has the pace.
+        let ReplayBuilder { mut consumer, filter, records_max: limit, speed: _, gap_max: _, rate: _ } = self;
         consumer.options.is_replay = true;
         let consumer = consumer.build().await?;
         let ranges = consumer.ranges();
-        let records_max = extent::count_offsets(&ranges).min(self.records_max);
+        let records_max = extent::count_offsets(&ranges).min(limit);
         Ok(Replay {
-            player: Player::new(consumer, schedule, self.filter, self.records_max)
+            player: Player::new(consumer, schedule, filter, limit)
                 .with_play_times(|consumer, _| consumer.played().clock),
             ranges,
             records_max,

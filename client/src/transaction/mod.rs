@@ -109,8 +109,8 @@ enum State {
 
 impl ProducerBuilder {
     /// Makes this a producer of transactions. The id must be the same after a restart, and differ between running instances. The
-    /// producer is idempotent and uses [`Acks::All`](crate::Acks::All), whatever was set. Requests to its coordinator are repeated
-    /// for the delivery timeout.
+    /// producer must be idempotent and use [`Acks::All`](crate::Acks::All), as it does by default. Requests to its coordinator are
+    /// repeated for the delivery timeout.
     #[must_use]
     pub fn transactional(self, id: impl Into<String>) -> TransactionalProducerBuilder {
         TransactionalProducerBuilder { producer: self, id: id.into(), timeout: TIMEOUT_DEFAULT }
@@ -140,12 +140,14 @@ impl TransactionalProducerBuilder {
     /// [`transform`](TransactionalProducer::transform) takes over the transactional id.
     ///
     /// # Errors
-    /// If the id is invalid.
+    /// If the id is invalid, or the producer has other acks or is not idempotent.
     ///
     /// # Panics
     /// If it is not called on a tokio runtime.
     pub fn build(self) -> Result<TransactionalProducer, Error> {
-        let length = self.id.len();
+        let TransactionalProducerBuilder { producer, id, timeout } = self;
+        producer.check_transactional()?;
+        let length = id.len();
         let limit = TransactionHeader::ID_BYTES_MAX;
         if !(1..=limit).contains(&length) {
             return Err(Error::InvalidRequest(format!(
@@ -153,10 +155,10 @@ impl TransactionalProducerBuilder {
             )));
         }
         Ok(TransactionalProducer {
-            session: Arc::new(Session::new(self.producer, self.id)),
+            session: Arc::new(Session::new(producer, id)),
             state: State::Unstarted,
             failed_record: None,
-            timeout: self.timeout,
+            timeout,
             is_committed: Arc::default(),
             runtime: Handle::current(),
         })

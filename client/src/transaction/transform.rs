@@ -77,7 +77,8 @@ struct HandledRecords {
 
 impl TransactionalProducer {
     /// Passes each record of the group to `handler`, and commits the handler's output together with the record's offset, until `stop`
-    /// resolves. Committed readers of the output see each record's output **exactly once**.
+    /// resolves or the input's [range](crate::ConsumerBuilder::group) is processed. Committed readers of the output see each record's
+    /// output **exactly once**.
     ///
     /// The loop commits at the consumer's [`commit_interval`](GroupConsumerBuilder::commit_interval), before it gives partitions
     /// up, and when it stops. After an abort or a lost partition it goes back to the committed offsets, so the handler may get a
@@ -113,7 +114,7 @@ impl TransactionalProducer {
     /// the transaction timeout.
     pub async fn transform<E>(
         &mut self,
-        input: GroupConsumerBuilder,
+        mut input: GroupConsumerBuilder,
         stop: impl Future<Output = ()>,
         mut handler: impl AsyncFnMut(ConsumedRecord, &Transaction<'_>) -> Result<(), E>,
     ) -> Result<(), TransformError<E>> {
@@ -121,7 +122,9 @@ impl TransactionalProducer {
         self.failed_record = None;
         let stop = pin!(stop);
         let mut stop = Stop::new(stop);
-        let Some(started) = stop.cancel(Box::pin(self.wait_for_cluster(&input))).await else { return Ok(()) };
+        let Some(started) = stop.cancel(Box::pin(self.wait_for_cluster(&mut input))).await else {
+            return Ok(());
+        };
         started?;
 
         let pace = Pace::new(self.timeout, input.configured_poll_interval());
@@ -147,8 +150,12 @@ impl TransactionalProducer {
     }
 
     /// Checks the topics, and makes the producer ready for a transaction. Waits for as long as the cluster is down.
-    async fn wait_for_cluster<E>(&mut self, input: &GroupConsumerBuilder) -> Result<(), TransformError<E>> {
+    async fn wait_for_cluster<E>(
+        &mut self,
+        input: &mut GroupConsumerBuilder,
+    ) -> Result<(), TransformError<E>> {
         input.check_topics(Duration::MAX).await?;
+        input.resolve_range(Duration::MAX).await?;
         loop {
             match self.prepare_transaction().await {
                 Err(error) if error.is_retriable() || self.waits_for_cancelled_commit(&error) => {
@@ -167,7 +174,7 @@ impl TransactionalProducer {
     }
 
     fn check_input(&self, input: &GroupConsumerBuilder) -> Result<(), ConsumeError> {
-        input.check_settings()?;
+        input.check_own_loop_settings()?;
         let why = match input.configured_commit_interval() {
             Some(interval) if interval >= self.timeout => format!(
                 "the commit interval of {interval:?} must be shorter than the transaction timeout of {:?}",
@@ -222,7 +229,7 @@ impl TransactionalProducer {
                 None => None,
             };
             let committed = committed.unwrap_or_else(|| Err(self.stop_timeout_error()));
-            if stop.is_requested() {
+            if stop.is_requested() || matches!(boundary, Boundary::Stop) {
                 return Ok(committed?);
             }
 
@@ -331,7 +338,9 @@ impl<S: Future<Output = ()>> TransformInput<'_, S> {
                 Poll::Pending => self.consumer.poll_transform_event(context).map(Some),
             });
             return Ok(match event.await {
-                None => ControlFlow::Break(Boundary::Stop),
+                None | Some(TransformEvent::Error(ConsumeError::EndOfRange)) => {
+                    ControlFlow::Break(Boundary::Stop)
+                }
                 Some(TransformEvent::CommitDue) => ControlFlow::Break(Boundary::CommitDue),
                 Some(TransformEvent::Revoking(revocation)) => {
                     ControlFlow::Break(Boundary::Revoking(revocation))

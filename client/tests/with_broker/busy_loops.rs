@@ -146,8 +146,11 @@ async fn members_and_pools_work_with_the_largest_settings() {
     let rig = TestBroker::with_topic("t", 2).await;
     produce_keys(rig.client(), 0..10).await;
 
-    let mut member = with_largest_settings(rig.client(), "member").start().await.expect("it starts");
-    timeout(TIMEOUT, member.next_batch(usize::MAX)).await.expect("in time").expect("records");
+    let acks = quire_client::RecordAcks::new();
+    let member = with_largest_settings(rig.client(), "member").commit_acknowledged(&acks);
+    let mut member = member.start().await.expect("it starts");
+    let batch = timeout(TIMEOUT, member.next_batch(usize::MAX)).await.expect("in time").expect("records");
+    batch.iter().for_each(|record| acks.ack(record));
     member.leave().await.expect("it leaves");
 
     let pool = with_largest_settings(rig.client(), "pool").workers(usize::MAX).attempts(u32::MAX);

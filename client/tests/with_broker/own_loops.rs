@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures_util::{StreamExt, TryStreamExt};
 use quire_client::{
     ConsumeError, ConsumedRecord, GroupConsumer, Offset, Position, RecordAcks, TransformError,
 };
@@ -163,4 +164,32 @@ async fn loop_continues_through_a_deletion_and_an_undeletion() {
         }
     };
     assert_eq!(tokio::join!(operator, timeout(TIMEOUT, service)).1, Ok(Offset(3)));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cached_value_from_a_stream_is_an_error_and_a_slow_handler_is_none() {
+    const POLL_INTERVAL: Duration = Duration::from_secs(1);
+    let rig = TestBroker::with_topic("t", 1).await;
+    produce_keys(rig.client(), 0..10).await;
+    let member = group(rig.client()).poll_interval(POLL_INTERVAL).start().await.expect("it starts");
+
+    let cache = &std::sync::Mutex::new(Vec::new());
+    let handlers = member.map(async |next| {
+        let record = next?;
+        match record.offset.0 {
+            0 => tokio::time::sleep(2 * POLL_INTERVAL).await,
+            4 => cache.lock().expect("no panic").push(record.value.clone()),
+            _ => {}
+        }
+        Ok::<_, ConsumeError>(())
+    });
+    let ended = timeout(TIMEOUT, handlers.buffer_unordered(4).try_collect::<()>()).await;
+
+    let error = ended.expect("in time").expect_err("the value is cached");
+    assert!(
+        matches!(&error, ConsumeError::ValueKept { record, .. } if record.offset == Offset(4)),
+        "{error}"
+    );
+    assert!(error.is_fatal());
+    assert_eq!(committed_records(rig.client()).await, 4);
 }

@@ -49,6 +49,9 @@ const OUTPUT_BUFFER_BYTES: usize = 64 * 1024;
 /// The number of records between checks for Ctrl-C while records keep arriving.
 pub(crate) const RECORDS_PER_STOP_CHECK: u64 = 256;
 
+/// The flags that exclude `--group`. A flag that requires `--group` must exclude them too, because clap waives the requirement otherwise.
+const NOT_WITH_GROUP: [&str; 4] = ["partition", "until", "merge_by_time", "share_group"];
+
 /// Read records from any offset or time.
 #[derive(Debug, Args)]
 #[command(after_help = "\
@@ -91,7 +94,7 @@ pub struct ConsumeArgs {
     /// without a committed offset
     #[arg(
         short, long, value_name = "GROUP", value_parser = quire_command::group::parse_group_name,
-        conflicts_with_all = ["partition", "until", "merge_by_time"]
+        conflicts_with_all = NOT_WITH_GROUP
     )]
     group: Option<String>,
     /// Read as a member of this share group, whose members share partitions. A record is accepted once it is written. A new group
@@ -106,10 +109,13 @@ pub struct ConsumeArgs {
     share_group: Option<String>,
     /// With --group: the member's name across restarts, under which it gets its partitions back; after a crash once the
     /// session from before is over
-    #[arg(long, value_name = "NAME", requires = "group")]
+    #[arg(long, value_name = "NAME", requires = "group", conflicts_with_all = NOT_WITH_GROUP)]
     instance_id: Option<String>,
     /// With --group: after this time without a heartbeat the member is removed and others take over, e.g. 10s
-    #[arg(long, value_name = "TIME", requires = "group", default_value = "45s", value_parser = parse_session_timeout)]
+    #[arg(
+        long, value_name = "TIME", requires = "group", conflicts_with_all = NOT_WITH_GROUP,
+        default_value = "45s", value_parser = parse_session_timeout
+    )]
     session_timeout: Duration,
     #[command(flatten)]
     filter: FilterArgs,
@@ -139,7 +145,7 @@ pub struct ConsumeArgs {
     #[arg(long)]
     json: bool,
     /// With --json: write values that are objects, lists, numbers or booleans as JSON, not as strings
-    #[arg(long, requires = "json")]
+    #[arg(long, requires = "json", conflicts_with = "format")]
     parse_json: bool,
     #[command(flatten)]
     schema: SchemaArgs,

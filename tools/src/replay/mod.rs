@@ -166,7 +166,7 @@ pub struct ReplayArgs {
     #[arg(long)]
     json: bool,
     /// With --json: write values that are objects, lists, numbers or booleans as JSON, not as strings
-    #[arg(long, requires = "json")]
+    #[arg(long, requires = "json", conflicts_with = "format")]
     parse_json: bool,
     #[command(flatten)]
     schema: SchemaArgs,

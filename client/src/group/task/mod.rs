@@ -241,6 +241,9 @@ impl Task {
     }
 
     fn publish_counters(&self) {
+        if !self.membership.is_joining() {
+            self.consumer.monitor.publish_assignment(Instant::now(), |id| self.membership.owns(id));
+        }
         self.consumer
             .monitor
             .publish_group_counters(self.membership.rebalances(), self.commits.failed_commits());

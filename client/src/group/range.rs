@@ -1,0 +1,211 @@
+//! A member that processes a range of its topics, and then ends.
+//!
+//! The member looks up each partition's end before it joins, and reads no further. It ends once the *group* has committed every partition
+//! up to its end. The member's own partitions would not do: another member may crash, or a partition may be on its way to this member.
+//!
+//! An end can depend on the time of its lookup, so members can differ. Two members could then wait for each other, each for an offset that
+//! the other does not read. A member therefore looks the ends up twice: it waits for the first ones, its *goals*, and reads to the second
+//! ones. The earliest goals are then within the reach of every member.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::{Duration, Instant};
+
+use quire_protocol::{Offset, TopicPartition};
+use tokio::task::JoinSet;
+
+use crate::consumer::{ConsumeError, ConsumerOptions, ReadPlan, StopBound};
+use crate::error::Error;
+use crate::metadata::TopicMetadata;
+use crate::position::Position;
+
+use super::GroupConsumer;
+use super::coordinator::Coordinator;
+use super::preparing::{CommittedOffsets, fetch_committed};
+use super::task::Command;
+
+/// The pause between two checks of the group's offsets, once the member has read its partitions.
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// How long the end of a `Stream` waits for its last records to be dropped. An adapter such as `collect` drops them only after the end.
+const DROP_WAIT_MAX: Duration = Duration::from_secs(10);
+
+/// The offsets of a range.
+#[derive(Debug, Clone, Default)]
+pub(super) struct RangeEnds {
+    /// Where the member stops reading. It reads no other partitions.
+    pub bounds: BTreeMap<TopicPartition, StopBound>,
+    /// The offsets that the group must commit. Empty ranges have none.
+    pub goals: BTreeMap<TopicPartition, Offset>,
+}
+
+/// Finds out when the group has committed its goals.
+#[derive(Debug)]
+pub(super) struct RangeProgress {
+    /// The goals that no check has confirmed yet.
+    goals: BTreeMap<TopicPartition, Offset>,
+    check: JoinSet<Result<CommittedOffsets, Error>>,
+    retry_timeout: Duration,
+    /// Since when the member has had nothing to read.
+    idle_since: Option<Instant>,
+}
+
+/// Looks up the range that `options` has for each of these topics.
+pub(super) async fn resolve(
+    coordinator: &Coordinator,
+    topics: Vec<String>,
+    mut options: ConsumerOptions,
+) -> Result<RangeEnds, ConsumeError> {
+    // Another member's commit cannot pass an end that is looked up after it.
+    let committed = fetch_committed(coordinator, options.retry_timeout, Vec::new()).await?;
+
+    let mut ends = RangeEnds::default();
+    for name in &topics {
+        options.topic.clone_from(name);
+        let (topic, plans) = options.plan(coordinator.client()).await?;
+        for plan in plans {
+            let id = topic.partition(plan.partition);
+            let committed = committed.get(&id).filter(|stored| !stored.is_log_start);
+            check_start(
+                coordinator.group(),
+                &topic,
+                &plan,
+                options.from,
+                committed.map(|it| it.reached.offset),
+            )?;
+            if plan.position < end_of(&plan) {
+                ends.goals.insert(id, end_of(&plan));
+            }
+        }
+    }
+    for name in topics {
+        options.topic = name;
+        let (topic, plans) = options.plan(coordinator.client()).await?;
+        ends.bounds.extend(plans.iter().map(|plan| (topic.partition(plan.partition), plan.bound)));
+    }
+
+    // A leader that does not find the end of a time quickly names the end of its log instead.
+    for (id, goal) in &mut ends.goals {
+        *goal = ends.bounds.get(id).and_then(|bound| bound.end).map_or(*goal, |end| end.min(*goal));
+    }
+    Ok(ends)
+}
+
+fn end_of(plan: &ReadPlan) -> Offset {
+    plan.bound.end.expect("a range that does not follow has an end").max(plan.position)
+}
+
+/// Fails unless the group can process all that is left of the partition's range, and nothing else.
+fn check_start(
+    group: &str,
+    topic: &TopicMetadata,
+    plan: &ReadPlan,
+    from: Position,
+    committed: Option<Offset>,
+) -> Result<(), ConsumeError> {
+    let Some(committed) = committed else { return plan.start_error(&topic.name).map_or(Ok(()), Err) };
+
+    // The other starts move with the log.
+    let has_fixed_start = matches!(from, Position::Offset(_) | Position::Timestamp(_));
+    let (side, offset) = match committed {
+        _ if committed > end_of(plan) => ("after `until`", end_of(plan)),
+        _ if has_fixed_start && (plan.log_start..plan.position).contains(&committed) => {
+            ("before `from`", plan.position)
+        }
+        _ => return Ok(()),
+    };
+    let (partition, topic) = (plan.partition, &topic.name);
+    Err(ConsumeError::InvalidSettings(format!(
+        "group \"{group}\" is at offset {committed} in partition {partition} of \"{topic}\", {side} (offset {offset}); \
+         use a new group for each range"
+    )))
+}
+
+impl RangeProgress {
+    pub(super) fn new(goals: BTreeMap<TopicPartition, Offset>, retry_timeout: Duration) -> RangeProgress {
+        RangeProgress { goals, check: JoinSet::new(), retry_timeout, idle_since: None }
+    }
+}
+
+impl GroupConsumer {
+    /// Returns whether the member has a range, and has read its partitions to their ends.
+    pub(super) fn has_read_range(&self) -> bool {
+        self.range.is_some() && self.assigned.are_at_ends()
+    }
+
+    pub(super) fn note_fetched(&mut self) {
+        if let Some(range) = &mut self.range {
+            range.idle_since = None;
+        }
+    }
+
+    /// For a caller without a record: commits the processed records, and is ready with [`ConsumeError::EndOfRange`] once the group has
+    /// committed the range.
+    pub(super) fn poll_end_of_range(&mut self, context: &mut Context<'_>) -> Poll<ConsumeError> {
+        if !self.has_read_range() {
+            return Poll::Pending;
+        }
+
+        let offsets = self.take_auto_commit();
+        if !offsets.is_empty() {
+            self.send_command(Command::Commit(offsets, None));
+        }
+        self.poll_range_committed(context)
+    }
+
+    /// As [`GroupConsumer::poll_end_of_range`], for a caller that commits by itself. It is also ready with the error of a failed check.
+    pub(super) fn poll_range_committed(&mut self, context: &mut Context<'_>) -> Poll<ConsumeError> {
+        let Some(range) = &mut self.range else { return Poll::Pending };
+        loop {
+            let waits_for_drops = range.idle_since.get_or_insert_with(Instant::now).elapsed() < DROP_WAIT_MAX;
+            if range.goals.keys().all(|id| !waits_for_drops && self.held.holds(*id)) {
+                return Poll::Ready(ConsumeError::EndOfRange);
+            }
+
+            if range.check.is_empty() {
+                let (coordinator, time_max) = (Arc::clone(&self.coordinator), range.retry_timeout);
+                let partitions = range.goals.keys().copied().collect();
+                range.check.spawn(async move {
+                    tokio::time::sleep(CHECK_INTERVAL).await;
+                    fetch_committed(&coordinator, time_max, partitions).await
+                });
+            }
+            let checked = ready!(range.check.poll_join_next(context)).expect("a check runs");
+            let stopped =
+                |error| Error::System { what: "the check of the group's range", why: format!("{error}") };
+            match checked.map_err(stopped).flatten() {
+                Ok(committed) => range
+                    .goals
+                    .retain(|id, goal| committed.get(id).is_none_or(|stored| stored.reached.offset < *goal)),
+                Err(error) => return Poll::Ready(error.into()),
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::{FutureExt, StreamExt};
+
+    use super::*;
+    use crate::fixtures::{partition_to_read, test_partition};
+    use crate::group::tests::test_consumer;
+
+    #[tokio::test]
+    async fn stream_ends_without_committing_the_records_that_are_not_dropped_in_time() {
+        let (mut consumer, id) = (test_consumer(false), test_partition(0));
+        let topic = Arc::clone(consumer.assigned.topic_of(id).expect("it is assigned"));
+        [0, 1].into_iter().for_each(|partition| consumer.assigned.remove(test_partition(partition)));
+        consumer.assigned.limit_to([(id, StopBound { end: Some(Offset(1)), ..StopBound::default() })].into());
+        consumer.assigned.add(&[partition_to_read(&topic, 0, 0)]);
+        consumer.range = Some(RangeProgress::new([(id, Offset(1))].into(), Duration::MAX));
+        consumer.assigned.receive(id, 0, 1, |_| true);
+
+        let _kept = StreamExt::next(&mut consumer).await;
+        assert_eq!(StreamExt::next(&mut consumer).now_or_never(), None, "a handler may have the record");
+        consumer.range.as_mut().expect("it has a range").idle_since = Some(Instant::now() - DROP_WAIT_MAX);
+        assert_eq!(StreamExt::next(&mut consumer).now_or_never(), Some(None));
+        assert_eq!(consumer.take_auto_commit()[&id].offset, Offset::ZERO);
+    }
+}
