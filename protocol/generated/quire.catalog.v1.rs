@@ -306,7 +306,7 @@ pub struct TopicReportRequest {
     /// The topics that it copies, or is about to.
     #[prost(message, optional, tag = "2")]
     pub copied: ::core::option::Option<TopicIds>,
-    /// Always true. A source of the previous release needs it to store the note.
+    /// Always true. A source of 0.1.6 needs it to store the note, and a mirror does not check its source's release.
     #[prost(bool, tag = "3")]
     pub is_requested: bool,
 }

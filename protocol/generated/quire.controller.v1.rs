@@ -8,7 +8,7 @@ pub struct PartitionId {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Request {
-    #[prost(oneof = "request::Body", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 70, 71, 75, 160, 161, 19, 20, 210, 21, 22, 40, 30, 52, 50, 51, 31, 32, 85, 33, 34, 41, 42, 140, 43, 110, 111, 120, 121, 122, 123, 124, 170, 200, 201, 202, 203")]
+    #[prost(oneof = "request::Body", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 70, 75, 160, 161, 19, 20, 210, 21, 22, 40, 30, 52, 50, 51, 32, 85, 33, 34, 42, 140, 43, 110, 111, 120, 121, 122, 123, 124, 170, 200, 201, 202, 203")]
     pub body: ::core::option::Option<request::Body>,
 }
 /// Nested message and enum types in `Request`.
@@ -53,9 +53,6 @@ pub mod request {
         RemoveAcl(crate::rpc::metadata::Acl),
         #[prost(message, tag = "70")]
         ChangeAcls(super::ChangeAcls),
-        /// The same as change_acls. Only the previous release sends it.
-        #[prost(message, tag = "71")]
-        ChangeHostAcls(super::ChangeAcls),
         #[prost(message, tag = "75")]
         ChangeQuotas(super::ChangeQuotas),
         #[prost(message, tag = "160")]
@@ -85,9 +82,6 @@ pub mod request {
         MarkSlow(super::BrokerEpoch),
         #[prost(message, tag = "51")]
         MarkQuick(super::BrokerEpoch),
-        /// Only the previous release sends this and announce_level. They change nothing.
-        #[prost(message, tag = "31")]
-        AdvertiseKafka(crate::rpc::metadata::KafkaAdvertised),
         #[prost(message, tag = "32")]
         ChangeTopicDefaults(super::ChangeTopicDefaults),
         #[prost(message, tag = "85")]
@@ -96,8 +90,6 @@ pub mod request {
         CreateTopicOn(super::CreateTopicOn),
         #[prost(message, tag = "34")]
         AddPartitionsOn(super::AddPartitionsOn),
-        #[prost(message, tag = "41")]
-        AnnounceLevel(crate::rpc::metadata::BrokerLevel),
         #[prost(uint32, tag = "42")]
         RaiseLevel(u32),
         #[prost(message, tag = "140")]
@@ -241,7 +233,6 @@ pub struct ChangeGroupConfig {
     #[prost(bool, tag = "6")]
     pub is_automatic: bool,
 }
-/// Needs feature level 7.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PrepareDeadLetters {
     #[prost(string, tag = "1")]
@@ -493,7 +484,7 @@ pub mod response {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Done {
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PartitionState {
     #[prost(bytes = "vec", tag = "1")]
     pub topic_id: ::prost::alloc::vec::Vec<u8>,
@@ -726,9 +717,6 @@ pub struct StartMirror {
     pub topic_id: ::core::option::Option<::prost::alloc::vec::Vec<u8>>,
     #[prost(bool, tag = "5")]
     pub accepts_gaps: bool,
-    /// Always true. A controller of the previous release needs it to follow the source's settings.
-    #[prost(bool, tag = "6")]
-    pub is_tracked: bool,
     #[prost(string, optional, tag = "7")]
     pub prefix: ::core::option::Option<::prost::alloc::string::String>,
     /// The settings that the source's topic has as defaults.

@@ -311,9 +311,6 @@ pub struct CutRequest {
     /// In step 5, the bytes of the notes that the controller already has.
     #[prost(uint64, tag = "4")]
     pub position: u64,
-    /// Always true. The previous release needs it to report the links of its coordinators, and to leave out partitions that are not ready.
-    #[prost(bool, tag = "5")]
-    pub is_by_set: bool,
     /// The cut is for a standby, so its topics need not be archived, and nothing is uploaded.
     #[prost(bool, tag = "6")]
     pub is_for_standby: bool,

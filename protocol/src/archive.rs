@@ -41,7 +41,7 @@ pub struct ArchiveHead {
 /// An upper bound on the timestamps of a partition's deleted records.
 ///
 /// The bound names the offsets that it covers, so it stays true if a trim or an earlier release deletes more. The default covers no
-/// offset. A broker of level 6 drops the bound, which is safe, so the bound needs no feature level.
+/// offset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct DeletedTimes {
     /// The bound covers the records before this offset.

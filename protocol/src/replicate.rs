@@ -157,7 +157,7 @@ pub enum LeaderMessage {
         /// No record below this offset is replaced by another below it.
         compacted_to: Offset,
     },
-    /// Tag 10: the timestamps of the records before the leader's log start. Follows a [`LeaderMessage::Accepted`], from level 7 on.
+    /// Tag 10: the timestamps of the records before the leader's log start. Follows a [`LeaderMessage::Accepted`].
     Deleted {
         /// The number that identifies the partition on this stream.
         slot: u32,
@@ -184,9 +184,6 @@ const TAG_REMOVALS: u8 = 9;
 const TAG_DELETED: u8 = 10;
 
 impl FollowerMessage {
-    /// A follower starts each stream with these messages. A leader of the previous release sends [`LeaderMessage::Tombstones`] and
-    /// [`LeaderMessage::Removals`] only after them.
-    pub const OPENING: [FollowerMessage; 2] = [const { FollowerMessage::Progress(Vec::new()) }; 2];
     /// Longest body (bytes), the entries of a progress vector excluded.
     pub const BODY_LEN_MAX: usize = Self::OFFER_LEN;
     const FOLLOW_LEN: usize = 52;

@@ -102,8 +102,8 @@ impl Registration {
 
     /// Asks the controller to raise the cluster's level to the floor.
     ///
-    /// A controller of the previous release raises the level only at a feature's first use. This broker uses those features without a
-    /// check, and the previous release ignores the data of a feature that is not enabled.
+    /// A controller of the previous release raises the level only to its own floor, or at a feature's first use. This broker uses the
+    /// features of that release without a check.
     async fn raise_to_floor(&self) -> Result<(), ClusterError> {
         let mut wait_log = WaitLogger::new("the cluster's feature level is not raised yet");
         while self.metadata.image().level() < Level::FLOOR {

@@ -22,12 +22,8 @@ pub(crate) async fn run(cluster: ClusterView, mut before: Arc<Image>, mut stoppi
             has_new |= log_elections(&before, topic, cluster.broker);
         }
         if has_new {
-            let event = image.unclean_election_event(cluster.broker);
-            // The controller stores the event with the election, unless it still runs release 0.1.6.
-            match image.events().iter().any(|it| it.repeats(&event) && !before.events().contains(it)) {
-                true => log_event(&event),
-                false => cluster.findings.raise(event),
-            }
+            // The controller has stored the event with the election.
+            log_event(&image.unclean_election_event(cluster.broker));
         }
         before = image;
 

@@ -122,9 +122,7 @@ impl MirrorAdmin {
             whole.points.extend(response.points);
             whole.sources = response.sources;
             if let Some(advice) = response.advice {
-                let whole = whole.advice.get_or_insert_default();
-                whole.commands.extend(advice.commands);
-                whole.incomplete_crcs.extend(advice.incomplete_crcs);
+                whole.advice.get_or_insert_default().commands.extend(advice.commands);
             }
         }
         Ok(whole)

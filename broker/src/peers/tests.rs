@@ -442,7 +442,7 @@ async fn brokers_before_the_previous_release_exchange_no_request() {
     let own = env!("CARGO_PKG_VERSION");
 
     for (server, caller, old) in
-        [(own, "0.1.5", Some(2)), ("0.1.5", own, Some(1)), (own, "0.1.6", None), ("0.1.6", own, None)]
+        [(own, "0.1.6", Some(2)), ("0.1.6", own, Some(1)), (own, "0.2.0", None), ("0.2.0", own, None)]
     {
         let (server, caller) = (open_release(1, server), open_release(2, caller));
         let served = serve_echo(&server);

@@ -135,9 +135,6 @@ impl RequestedSlots {
 
 async fn send_all(uplink: &Uplink, slots: &RequestedSlots, send: &mut SendStream) -> StreamEnd {
     let mut bytes = Vec::new();
-    for message in FollowerMessage::OPENING {
-        message.encode(&mut bytes);
-    }
     loop {
         let messages = uplink.take();
         if messages.is_empty() {

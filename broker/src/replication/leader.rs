@@ -13,8 +13,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quinn::{RecvStream, SendStream};
-use quire_engine::controller::Feature;
-use quire_host::metadata_log::Metadata;
 use quire_protocol::frame::Chain;
 use quire_protocol::replicate::{FollowerMessage, LeaderMessage};
 use quire_protocol::stream::StreamError;
@@ -42,7 +40,6 @@ enum StreamEnd {
 /// Serves a stream that `follower` opened, until it ends.
 pub(crate) async fn serve(
     partitions: Partitions,
-    metadata: Arc<dyn Metadata>,
     follower: BrokerId,
     mut send: SendStream,
     recv: RecvStream,
@@ -50,7 +47,7 @@ pub(crate) async fn serve(
     // Each read locks the connection, and a message takes three.
     let mut recv = BufReader::new(recv);
     let link = Arc::new(Downlink::measured(follower, partitions.health()));
-    let sending = StreamSender::new(&link, &partitions, &*metadata, &mut send);
+    let sending = StreamSender::new(&link, &partitions, &mut send);
     let end = tokio::select! {
         end = receive_all(&link, &partitions, &mut recv) => end,
         end = sending.run() => end,
@@ -95,7 +92,6 @@ async fn receive(recv: &mut BufReader<RecvStream>) -> Result<FollowerMessage, St
 struct StreamSender<'a> {
     link: &'a Downlink,
     partitions: &'a Partitions,
-    metadata: &'a dyn Metadata,
     send: &'a mut SendStream,
     feed: Feed,
     cold: JoinSet<(u32, Result<Slice, ReadError>)>,
@@ -114,13 +110,11 @@ impl<'a> StreamSender<'a> {
     fn new(
         link: &'a Arc<Downlink>,
         partitions: &'a Partitions,
-        metadata: &'a dyn Metadata,
         send: &'a mut SendStream,
     ) -> StreamSender<'a> {
         StreamSender {
             link,
             partitions,
-            metadata,
             send,
             feed: Feed::new(Arc::clone(link)),
             cold: JoinSet::new(),
@@ -209,9 +203,7 @@ impl<'a> StreamSender<'a> {
         while self.deleted_times.is_empty()
             && let Some(lookup) = self.feed.next_deleted_times()
         {
-            if self.metadata.image().supports(Feature::DeletedTimes) {
-                self.deleted_times.spawn_blocking(move || lookup.run());
-            }
+            self.deleted_times.spawn_blocking(move || lookup.run());
         }
     }
 

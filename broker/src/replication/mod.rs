@@ -38,14 +38,14 @@ pub(crate) fn start(
 ) -> JoinHandle<()> {
     let task = ReplicationTask {
         broker: peers.own_id(),
-        metadata: Arc::clone(&metadata),
+        metadata,
         partitions: partitions.clone(),
         peers: peers.clone(),
         memory: FrameMemory::new(memory_bytes),
     };
     peers.register(request_kind!(Repair), partitions.clone(), repair::respond);
     peers.register_replicate_streams(move |from, send, recv| {
-        leader::serve(partitions.clone(), Arc::clone(&metadata), from, send, recv)
+        leader::serve(partitions.clone(), from, send, recv)
     });
     spawn(task.run(outgoing))
 }

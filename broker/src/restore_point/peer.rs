@@ -99,7 +99,6 @@ impl PeerRequest {
                 step: step as u32,
                 partitions: led.into_iter().map(encode_leadership).collect(),
                 position,
-                is_by_set: true,
                 is_for_standby: attempt.purpose == Purpose::Standby,
             },
             PeerRequest::AwaitUpload => CutRequest { step: AWAIT_UPLOAD, ..CutRequest::default() },

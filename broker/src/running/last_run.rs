@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use quire_base::tasks::blocking;
-use quire_engine::controller::{Feature, Image};
+use quire_engine::controller::Image;
 use quire_protocol::{BrokerId, PartitionIndex, TRANSACTIONS_TOPIC};
 use quire_storage::disk::{Disk, OpenMode};
 
@@ -164,7 +164,7 @@ fn describe(image: &Image, broker: BrokerId) -> Finding {
     if image.archive().is_some() {
         detail += "; if this is a snapshot of a cluster that still exists, stop it and remove its [archive] section";
     }
-    if image.supports(Feature::EventPartitions) && !affected.is_empty() {
+    if !affected.is_empty() {
         detail += &format!("{PARTITION_LIST_START}{}", list_partitions(affected));
     }
     Finding {

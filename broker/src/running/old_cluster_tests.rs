@@ -18,8 +18,8 @@ use crate::peers::{OldBroker, Peers, PeersOptions};
 use crate::tls::live::Tls;
 use crate::{Broker, Config};
 
-/// The fixture that 0.1.5 wrote.
-const FIXTURE: u32 = 7;
+/// The fixture that 0.1.6 wrote.
+const FIXTURE: u32 = 8;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_broker_that_finds_an_old_release_running_fails_and_changes_no_file() -> Result<()> {
@@ -61,7 +61,7 @@ async fn serve_as_old_release(data: &Path) -> Result<Peers> {
     let peers = Peers::open(PeersOptions {
         broker: directory.identity.broker,
         cluster_id: directory.identity.cluster_id.clone(),
-        version: "0.1.5",
+        version: "0.1.6",
         listen: config.network.peer_listen,
         trust: tls.trust,
         certificate: tls.certificate,

@@ -37,11 +37,11 @@ async fn a_client_of_an_unsupported_release_is_refused_at_its_hello() -> Result<
         client.rpc(request::Body::Hello(HelloRequest { client_version: version.into(), ..hello }))
     };
 
-    let response::Body::Error(refusal) = hello("0.1.5").await? else { bail!("the client was admitted") };
+    let response::Body::Error(refusal) = hello("0.1.6").await? else { bail!("the client was admitted") };
     assert!(!refusal.error_code().is_retriable() && refusal.message.contains("upgrade"), "{refusal:?}");
     let status = client.rpc(request::Body::ClusterStatus(ClusterStatusRequest::default())).await?;
     assert_eq!(crate::support::error_code(status)?, ErrorCode::InvalidRequest);
-    assert!(matches!(hello("0.1.6").await?, response::Body::Hello(_)));
+    assert!(matches!(hello("0.2.0").await?, response::Body::Hello(_)));
     Ok(())
 }
 

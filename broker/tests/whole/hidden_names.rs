@@ -147,7 +147,7 @@ impl Scene {
             control::RestoreArchiveRequest { url: url.into(), topic, new_name, ..Default::default() };
         eventually(async || {
             self.administer(request::Body::CheckpointArchive(Default::default())).await?;
-            match self.administer(request::Body::RestorePoint(restore.clone())).await? {
+            match self.administer(request::Body::RestoreArchive(restore.clone())).await? {
                 response::Body::RestoreArchive(report) if report.topics == 1 => Ok(()),
                 other => bail!("{other:?}"),
             }

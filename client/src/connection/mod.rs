@@ -54,20 +54,6 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
-    /// Makes a share group's member wait for the upgrade of a broker of the previous release. That release would create the group
-    /// without dead letters, and would ignore the pauses between a job's attempts.
-    pub(crate) fn check_keeps_jobs(&self) -> Result<(), Error> {
-        let version = &self.greeting.broker_version;
-        if *version != release::OLDEST_SUPPORTED.to_string() {
-            return Ok(());
-        }
-        let why = format!(
-            "broker {} runs Quire {version}, and the member waits for its upgrade",
-            self.greeting.broker_id
-        );
-        Err(Error::broker(ErrorCode::Unavailable, why))
-    }
-
     /// Sends a request and waits for the response. `what` names the request in errors.
     ///
     /// This future is boxed, like others that many requests share, because each crate that awaits an async function compiles it again.

@@ -31,7 +31,6 @@ pub(super) fn hello(config: &ClientConfig) -> control::HelloRequest {
         client_name: config.client_name.chars().take(limits::CLIENT_ID_BYTES_MAX).collect(),
         client_version: env!("CARGO_PKG_VERSION").into(),
         renews_certificate: true,
-        accepts_throttled: true,
         accepts_advice: true,
     }
 }

@@ -110,10 +110,6 @@ impl Coordinator {
         let sending = async {
             let connection = metadata.try_broker(broker).await?;
             let connection = connection.ok_or_else(|| lost("it was removed from the cluster"))?;
-            if matches!(&body, request::Body::ShareHeartbeat(heartbeat) if heartbeat.member_epoch == 0) {
-                // The group may have moved to an upgraded broker by the next attempt.
-                connection.check_keeps_jobs().inspect_err(|_| *lock(&self.known) = None)?;
-            }
             connection.rpc(what, body).await
         };
         let response = tokio::select! {

@@ -274,7 +274,7 @@ async fn topic_deletion_needs_a_second_broker() {
 
 #[tokio::test]
 async fn a_broker_of_an_unsupported_release_gets_no_request() {
-    let cluster = MockCluster::of_release("0.1.5", &[NEW_TOPIC], ClientConfig::default());
+    let cluster = MockCluster::of_release("0.1.6", &[NEW_TOPIC], ClientConfig::default());
     let error = cluster.metadata.topic("t").await.expect_err("the broker is too old");
     assert!(!error.is_retriable() && error.to_string().contains("upgrade the brokers first"), "{error}");
     assert_eq!(cluster.take_queried_brokers(), [0; 0]);

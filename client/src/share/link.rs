@@ -62,7 +62,6 @@ async fn run_session(
     events: &mpsc::UnboundedSender<LinkEvent>,
 ) -> Result<Infallible, Error> {
     let connection = client.metadata().broker(broker).await?;
-    connection.check_keeps_jobs()?;
     let _permit = connection.acquire_consume_permit().await?;
     let (send, mut receive) = connection.open().await?;
 

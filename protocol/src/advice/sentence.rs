@@ -26,8 +26,6 @@ pub struct Sentence {
     text: String,
     /// Each command with the offset of its first byte, in order.
     commands: Vec<(usize, Command)>,
-    /// Whether a part of the text came without values, so that it may have further commands.
-    has_unknown_part: bool,
 }
 
 /// The kind of text that a [`Command`] or a [`Sentence`] writes next.
@@ -36,7 +34,6 @@ pub(super) enum Mark {
     Command = 1,
     Word = 2,
     TrailingWord = 3,
-    UnknownPart = 4,
 }
 
 /// Each mark is an empty slice from the inside of this string.
@@ -69,15 +66,14 @@ impl Sentence {
         (advice.add(self), Some(advice))
     }
 
-    /// Finds the commands of a received text among those of its message. A broker of 0.1.6 sends no `advice`.
+    /// Finds the commands of a received text among those of its message.
     pub fn decode(text: String, advice: Option<&Advice>) -> Sentence {
-        let Some(advice) = advice else { return Sentence { has_unknown_part: true, ..text.into() } };
+        let Some(advice) = advice else { return text.into() };
         let crc = crc32fast::hash(text.as_bytes());
         let own = advice.commands.iter().filter(|sent| sent.sentence_crc == crc).map(|sent| {
             (sent.start as usize, Command { words: sent.words.clone(), trailing: sent.trailing.clone() })
         });
-        let has_unknown_part = advice.incomplete_crcs.contains(&crc);
-        Sentence { has_unknown_part, ..Sentence::with_commands(text, own.collect()) }
+        Sentence::with_commands(text, own.collect())
     }
 
     /// Returns the advised commands, in order.
@@ -91,12 +87,9 @@ impl Sentence {
         Sentence::new(fmt::from_fn(|f| self.write(f, &map)))
     }
 
-    /// Returns the text with the flags that select a cluster in each command. If some commands may be unknown, the text ends with a
-    /// request to add the flags by hand.
+    /// Returns the text with the flags that select a cluster in each command.
     pub fn for_cluster(&self, flags_of: impl Fn(&Command) -> String) -> String {
-        let text = self.map_commands(|command| command.clone().for_cluster(&flags_of(command))).text;
-        let flags = if self.has_unknown_part { flags_of(&Command::default()) } else { String::new() };
-        if flags.is_empty() { text } else { format!("{text} (add {flags} to any command in this message)") }
+        self.map_commands(|command| command.clone().for_cluster(&flags_of(command))).text
     }
 
     /// Cuts the text to at most this many bytes.
@@ -125,13 +118,10 @@ impl Sentence {
             }
             is_there
         });
-        Sentence { text, commands, has_unknown_part: false }
+        Sentence { text, commands }
     }
 
     fn write(&self, f: &mut fmt::Formatter<'_>, map: impl Fn(&Command) -> Command) -> fmt::Result {
-        if self.has_unknown_part {
-            f.write_str(Mark::UnknownPart.as_str())?;
-        }
         let mut end = 0;
         for (start, command) in &self.commands {
             write!(f, "{}{}", &self.text[end..*start], map(command))?;
@@ -148,9 +138,6 @@ impl Advice {
         self.commands.extend(sentence.commands.into_iter().map(|(start, Command { words, trailing })| {
             AdvisedCommand { sentence_crc, start: start as u32, words, trailing }
         }));
-        if sentence.has_unknown_part {
-            self.incomplete_crcs.push(sentence_crc);
-        }
         sentence.text
     }
 
@@ -172,11 +159,10 @@ impl Mark {
 impl Write for Recorder {
     fn write_str(&mut self, text: &str) -> fmt::Result {
         let sentence = &mut self.sentence;
-        let marks = [Mark::Command, Mark::Word, Mark::TrailingWord, Mark::UnknownPart];
+        let marks = [Mark::Command, Mark::Word, Mark::TrailingWord];
         let mark = marks.into_iter().find(|mark| std::ptr::eq(mark.as_str(), text));
         match (mark, self.last_mark, sentence.commands.last_mut()) {
             (Some(Mark::Command), ..) => sentence.commands.push((sentence.text.len(), Command::default())),
-            (Some(Mark::UnknownPart), ..) => sentence.has_unknown_part = true,
             (None, Some(Mark::Word), Some((_, command))) => command.words.push(text.to_owned()),
             (None, Some(Mark::TrailingWord), Some((_, command))) => command.trailing.push(text.to_owned()),
             _ => {}
@@ -284,17 +270,6 @@ mod tests {
     }
 
     #[test]
-    fn a_text_without_values_asks_for_the_flags_also_after_a_relay() {
-        let old = Sentence::decode("see: quire topic list".to_owned(), None);
-        let relayed = received(sentence!("broker 2: {old}"));
-        assert_eq!(
-            flagged(&relayed),
-            "broker 2: see: quire topic list (add -F to any command in this message)"
-        );
-        assert_eq!(relayed.for_cluster(|_| String::new()), "broker 2: see: quire topic list");
-    }
-
-    #[test]
     fn a_stored_text_gets_the_commands_that_it_has() {
         let stored =
             Sentence::restore("\"quire ping\" failed: quire ping", [command!("user list"), command!("ping")]);
@@ -315,7 +290,7 @@ mod tests {
         ) {
             let sentence_crc = crc32fast::hash(text.as_bytes());
             let command = |start| AdvisedCommand { sentence_crc, start, words: vec![word.clone()], trailing: vec![] };
-            let advice = Advice { commands: starts.into_iter().map(command).collect(), incomplete_crcs: vec![] };
+            let advice = Advice { commands: starts.into_iter().map(command).collect() };
             prop_assert_eq!(Sentence::decode(text.clone(), Some(&advice)).to_string(), text);
         }
     }

@@ -1,16 +1,9 @@
 //! Raises the cluster's feature level.
 
+use super::Refusal;
 use super::image::Image;
-use super::image::features::{Feature, Level};
+use super::image::features::Level;
 use super::image::records::Record;
-use super::{Refusal, Request};
-
-impl Request {
-    /// Returns the request that enables a feature whose data is written outside the metadata log.
-    pub fn enable_feature(feature: Feature) -> Request {
-        Request::RaiseLevel { level: feature.level() }
-    }
-}
 
 /// Raises the cluster's level to at least `level`. A decision that uses a feature puts these records first.
 ///

@@ -315,8 +315,6 @@ impl Request {
             Body::ChangeTopicDefaults(sent) => {
                 Request::ChangeTopicDefaults { set: sent.set, unset: sent.unset }
             }
-            // The previous release repeats these parts of its registration until it gets a response. The registration has stored them.
-            Body::AdvertiseKafka(_) | Body::AnnounceLevel(_) => Request::RaiseLevel { level: Level::FLOOR },
             Body::RaiseLevel(level) => Request::RaiseLevel { level: Level(level) },
             Body::AlterTopic(sent) => Request::AlterTopic(AlterTopic {
                 name: sent.name,
@@ -337,7 +335,7 @@ impl Request {
                 partitions: sent.partitions,
                 missing: sent.missing.into_iter().map(PartitionIndex).collect_set(),
             },
-            Body::ChangeAcls(sent) | Body::ChangeHostAcls(sent) => Request::ChangeAcls(AclChange {
+            Body::ChangeAcls(sent) => Request::ChangeAcls(AclChange {
                 add: sent.add.into_iter().map(decode_acl_binding).try_collect_set()?,
                 remove: sent.remove.into_iter().map(decode_acl_binding).try_collect_set()?,
                 remove_roles: sent

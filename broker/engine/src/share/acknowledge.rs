@@ -132,7 +132,7 @@ impl<M: Clone + PartialEq> SharePartition<M> {
                     }
                     AcknowledgeKind::Release | AcknowledgeKind::GiveUp => {
                         given_up += part.end.since(part.start);
-                        // A member of the previous release makes the last attempt without another delivery.
+                        // A member gives up by its own copy of the delivery limit, which can be outdated.
                         let total = deliveries.total.max(self.config.delivery_limit);
                         self.rejected(total, RejectCause::DeliveryLimit, error.clone())
                     }

@@ -1,4 +1,4 @@
-//! The parts of a share partition's state that the previous release does not read. They are stored in the record's note.
+//! The optional parts of a share partition's state, such as pauses and errors. They are stored in the record's note.
 //!
 //! FORMAT.md has the layout. Without its details a state is still valid: its records are only delivered earlier.
 

@@ -217,7 +217,7 @@ fn spawn_stream(session: &Arc<Session>, slot: &Slot, send: SendStream, recv: Rec
 /// Serves a stream. While the broker stops, also waits until the stream's end is delivered.
 async fn serve_stream(session: &Arc<Session>, mut send: SendStream, mut recv: RecvStream) {
     if let Err(error) = dispatch_stream(session, &mut send, &mut recv).await {
-        message::fail_stream(&mut send, &mut recv, &error, session.accepts_advice()).await;
+        message::fail_stream(&mut send, &mut recv, &error).await;
     }
     send.finish();
     if session.caller.context.stopping.is_requested() {

@@ -95,14 +95,9 @@ pub(crate) async fn read_header<const N: usize>(recv: &mut RecvStream) -> Result
 }
 
 /// Ends a stream with an error. Also stops the receiving side, so that no more data is buffered for it.
-pub(crate) async fn fail_stream(
-    send: &mut SendStream,
-    recv: &mut RecvStream,
-    error: &RequestError,
-    accepts_advice: bool,
-) {
+pub(crate) async fn fail_stream(send: &mut SendStream, recv: &mut RecvStream, error: &RequestError) {
     let mut bytes = Vec::with_capacity(64 + error.message.len());
-    if accepts_advice && let (_, Some(advice)) = error.message.clone().encode() {
+    if let (_, Some(advice)) = error.message.clone().encode() {
         Answer::Advice(advice).encode(&mut bytes);
     }
     Answer::Failure(error.clone().into()).encode(&mut bytes);

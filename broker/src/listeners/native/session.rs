@@ -38,7 +38,6 @@ pub(super) struct Session {
 /// The client as its first hello describes it.
 struct AdmittedClient {
     client_id: String,
-    accepts_advice: bool,
     _permit: ConnectionPermit,
 }
 
@@ -75,11 +74,7 @@ impl Session {
             if client_id != BUILT_IN_CONSOLE_NAME {
                 *lock(&self.counted) = Some(self.caller.context.client_connections.enter());
             }
-            let _ = self.admitted.set(AdmittedClient {
-                client_id,
-                accepts_advice: hello.accepts_advice,
-                _permit,
-            });
+            let _ = self.admitted.set(AdmittedClient { client_id, _permit });
         }
         Ok(())
     }
@@ -92,11 +87,6 @@ impl Session {
     /// Returns a throttle for a new stream.
     pub(super) fn create_throttle(&self, kind: QuotaKind) -> Throttle {
         Throttle::new(&self.caller, kind, self.admitted.get().map_or("", |client| &client.client_id))
-    }
-
-    /// Whether the client can decode the message "advice" of streams. A client of 0.1.6 cannot.
-    pub(super) fn accepts_advice(&self) -> bool {
-        self.admitted.get().is_some_and(|client| client.accepts_advice)
     }
 
     /// Marks the hello exchange as done, which enables all other requests.

@@ -359,7 +359,7 @@ async fn a_rotated_password_ends_with_either_of_its_credentials() -> Result<()> 
     assert_eq!(admin.alter_credential(2, Some("first")).await?, 0);
     let change = Change::RotatePassword(PasswordRotation { password: "leaked".into(), keep_old_ms: 1000 });
     let request = ChangeUserRequest { name: "audit".into(), change: Some(change) };
-    send_admin_request(&broker, request::Body::ChangePrincipal(request)).await?;
+    send_admin_request(&broker, request::Body::ChangeUser(request)).await?;
     assert_eq!(log_in(256, "leaked").await?, 0);
 
     assert_eq!(admin.alter_credential(2, Some("new")).await?, 0);
@@ -376,7 +376,7 @@ async fn an_old_password_and_its_connections_last_until_the_stated_time() -> Res
     let rotate = async |keep_old_ms| {
         let change = Change::RotatePassword(PasswordRotation { password: "pen".into(), keep_old_ms });
         let request = ChangeUserRequest { name: "billing".into(), change: Some(change) };
-        send_admin_request(&broker, request::Body::ChangePrincipal(request)).await
+        send_admin_request(&broker, request::Body::ChangeUser(request)).await
     };
     let log_in = async |bits, password| -> Result<_> {
         let mut client = Client::connect(&broker).await?;

@@ -195,7 +195,13 @@ pub struct Stream {
 
 impl Stream {
     pub async fn next_response(&mut self) -> Result<Answer> {
-        tokio::time::timeout(TIMEOUT, self.read_answer()).await.context("no answer came")?
+        loop {
+            match tokio::time::timeout(TIMEOUT, self.read_answer()).await.context("no answer came")?? {
+                // It only repeats the commands of the failure that follows.
+                Answer::Advice(_) => {}
+                answer => return Ok(answer),
+            }
+        }
     }
 
     async fn read_answer(&mut self) -> Result<Answer> {

@@ -37,7 +37,7 @@ impl Folders {
 /// Checks that the cluster was raised to the level of the last release when it was opened.
 pub async fn check_floor(client: &Client) -> Result<()> {
     let level = client.admin().cluster_report().await?.feature_level.context("a level")?;
-    assert_eq!((level.required, level.oldest_rollback.as_deref()), (6, Some("0.1.6")));
+    assert_eq!((level.required, level.oldest_rollback.as_deref()), (7, Some("0.2.0")));
     Ok(())
 }
 

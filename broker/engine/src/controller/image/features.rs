@@ -18,12 +18,6 @@ pub struct Level(pub u32);
 /// A stored or replicated form above [`Level::FLOOR`], which the previous release does not understand.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Feature {
-    /// Dead-letter topics that list their origins. Older brokers would show the letters to users who may not read an origin.
-    DeadLetterOrigins,
-    /// Events that name partitions. An older controller would show the names to users who may not describe the topics.
-    EventPartitions,
-    /// Leaders send the timestamps of deleted records to their followers. An older follower would close its stream.
-    DeletedTimes,
     /// A group's stored starts and losses. An older coordinator would stop at their records.
     GroupLosses,
 }
@@ -32,7 +26,7 @@ impl Level {
     /// The level of this version.
     pub const CURRENT: Level = Level(8);
     /// The level of the previous release. Brokers below it cannot belong to the cluster.
-    pub const FLOOR: Level = Level(6);
+    pub const FLOOR: Level = Level(7);
 }
 
 impl fmt::Display for Level {
@@ -45,7 +39,6 @@ impl Feature {
     /// Returns the lowest level that has this feature.
     pub fn level(self) -> Level {
         match self {
-            Feature::DeadLetterOrigins | Feature::EventPartitions | Feature::DeletedTimes => Level(7),
             Feature::GroupLosses => Level(8),
         }
     }
@@ -66,11 +59,6 @@ impl Image {
     /// Whether the feature is enabled, or every registered broker could read it.
     pub fn supports(&self, feature: Feature) -> bool {
         self.supported_level() >= feature.level()
-    }
-
-    /// Whether the feature's data may be written.
-    pub fn is_enabled(&self, feature: Feature) -> bool {
-        self.level >= feature.level()
     }
 
     /// The first broker that keeps [`Image::supported_level`] below this level.

@@ -48,7 +48,7 @@ impl Image {
     /// Returns the names of the settings that the group got when it was created, and that no user has changed since.
     pub fn automatic_settings(&self, group: &str) -> impl Iterator<Item = &str> {
         let overrides = self.group_overrides(group);
-        // The previous release keeps the note when it removes a setting.
+        // Release 0.1.6 left a removed setting in the note.
         items(overrides.get(AUTOMATIC).map_or("", String::as_str))
             .filter(|name| overrides.contains_key(*name))
     }

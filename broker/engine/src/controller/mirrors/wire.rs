@@ -142,7 +142,6 @@ impl StartMirror {
             cluster_id: self.cluster_id.to_string(),
             topic_id: self.topic_id.map(|id| id.0.to_vec()),
             accepts_gaps: self.accepts_gaps,
-            is_tracked: true,
             prefix: self.prefix,
             inherited: self.inherited.into_iter().collect(),
         }

@@ -8,8 +8,6 @@ use quire_protocol::{CollectBTree, Timestamp, limits};
 use super::settings::SettingsBuilder;
 use crate::Random;
 use crate::controller::CreateTopic;
-use crate::controller::features::raise_level;
-use crate::controller::image::features::Feature;
 use crate::controller::image::group_configs::OWNER;
 use crate::controller::image::records::Record;
 use crate::controller::image::settings::{ConfigNotes, RETENTION_KEYS, UNLIMITED};
@@ -66,14 +64,6 @@ pub(in crate::controller) fn prepare(
         ..CreateTopic::default()
     };
     Ok(super::create(image, now, random, topic, None)?.1)
-}
-
-/// Raises the level for settings with origins, because an older broker would not enforce them.
-pub(super) fn raise_level_for(image: &Image, notes: &ConfigNotes) -> Result<Vec<Record>> {
-    match notes.inert.get(ORIGINS_SETTING).is_some_and(|origins| !origins.is_empty()) {
-        true => raise_level(image, Feature::DeadLetterOrigins.level()),
-        false => Ok(Vec::new()),
-    }
 }
 
 /// Refuses settings that drop an origin, because the topic may still have that origin's records.

@@ -69,8 +69,7 @@ pub(super) fn create(
     inherit_leader_epochs(image, &request.name, &mut partitions);
     let origin = Some(origin_of_new_topic(image, &request.name));
     let name = request.name.into();
-    let mut records = dead_letters::raise_level_for(image, &notes)?;
-    records.push(Record::TopicCreated {
+    let records = vec![Record::TopicCreated {
         id,
         name,
         replicas,
@@ -80,7 +79,7 @@ pub(super) fn create(
         created_at: now,
         creator: request.creator,
         origin,
-    });
+    }];
     if image.archive().is_some() {
         archive::check_settings(
             image,
@@ -132,7 +131,6 @@ pub(super) fn change_settings(
 ) -> Result<Vec<Record>> {
     let mut records = Vec::new();
     if (&config, &notes) != (&topic.overrides, &topic.notes) {
-        records.extend(dead_letters::raise_level_for(image, &notes)?);
         records.push(Record::TopicConfigChanged { id: topic.id, config, notes });
         let after = image.with_records(&records);
         records.extend(reconcile_topic(&after, topic.id));

@@ -3,13 +3,14 @@
 use prost::Message;
 use quire_engine::controller::image::origin::Origin;
 use quire_engine::controller::image::records::DecodeError;
-use quire_protocol::rpc::controller::{self as sent, request::Body};
-use quire_protocol::rpc::metadata::{BrokerLevel, KafkaAdvertised, Snapshot};
+use quire_protocol::rpc::metadata::Snapshot;
 
 use super::deleted_topics::soft_delete;
 use super::*;
 
 const BELOW_FLOOR: Level = Level(Level::FLOOR.0 - 1);
+/// The last level at which the image stored no origins and no former names.
+const BEFORE_ORIGINS: Level = Level(5);
 const NEXT: Level = Level(Level::CURRENT.0 + 1);
 
 impl Cluster {
@@ -18,12 +19,12 @@ impl Cluster {
         self.try_request(Request::decode(&request.encode()).expect("a request"))
     }
 
-    /// Returns this cluster as a release below the floor would have stored it.
+    /// Returns this cluster as a release of level 5 would have stored it.
     fn stored_below_floor(self) -> Cluster {
         self.with_rewritten_log(|mut record| {
             match &mut record {
                 Record::LevelRaised { .. } => return None,
-                Record::BrokerRegistered(broker) => broker.level = BELOW_FLOOR,
+                Record::BrokerRegistered(broker) => broker.level = BEFORE_ORIGINS,
                 Record::TopicCreated { origin, .. } => *origin = None,
                 _ => {}
             }
@@ -68,9 +69,9 @@ fn a_broker_below_the_floor_cannot_register() {
     }
 }
 
-/// A broker of the previous release applies the same log, and must get the same image.
+/// A log must give the same image in every release.
 #[test]
-fn the_part_of_a_log_below_the_floor_remembers_no_former_names() {
+fn the_part_of_a_log_below_level_6_remembers_no_former_names() {
     let mut cluster = Cluster::with_brokers(1, 1);
     for name in ["early", "late"] {
         cluster.create_topic(small_topic(name));
@@ -113,17 +114,4 @@ fn a_broker_stops_at_a_level_above_its_own() {
     let raised = |level| Record::decode(&Record::LevelRaised { level }.encode());
     assert_eq!(raised(Level::CURRENT), Ok(Record::LevelRaised { level: Level::CURRENT }));
     assert_eq!(raised(NEXT), Err(DecodeError::Level(NEXT)));
-}
-
-#[test]
-fn the_announcements_of_the_previous_release_succeed_and_store_nothing() {
-    let mut cluster = Cluster::with_brokers(1, 1);
-    let records = cluster.log.len();
-    for body in
-        [Body::AnnounceLevel(BrokerLevel::default()), Body::AdvertiseKafka(KafkaAdvertised::default())]
-    {
-        let request = Request::decode(&sent::Request { body: Some(body) }.encode_to_vec());
-        assert_eq!(cluster.request(request.expect("a request")), Response::Done);
-    }
-    assert_eq!(cluster.log.len(), records);
 }

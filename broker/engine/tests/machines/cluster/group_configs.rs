@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use quire_engine::controller::ChangeGroupConfig;
 use quire_engine::controller::mirrors::MirrorRequest;
-use quire_engine::controller::{ChangeGroupConfig, Level};
 use quire_engine::group_config::keys::{self, KEYS};
 use quire_engine::group_config::{GroupConfig, MemberTiming, OffsetReset, Overrides, ShareConfig};
 use quire_protocol::limits;
@@ -237,28 +237,10 @@ fn a_standby_guards_the_letters_of_a_group_whose_source_would() {
 }
 
 #[test]
-fn origins_raise_the_level_whoever_writes_them() {
-    let origins = || [("dead.letter.origins".to_owned(), "a".to_owned())].into();
-    let topic = CreateTopic { name: "dlq.g".into(), partitions: 1, ..CreateTopic::default() };
-    let alter = AlterTopic { name: "dlq.g".into(), set_config: origins(), ..AlterTopic::default() };
-    for requests in [
-        vec![Request::CreateTopic(CreateTopic { config: origins(), ..topic.clone() })],
-        vec![Request::CreateTopic(topic), Request::AlterTopic(alter)],
-    ] {
-        let mut cluster = Cluster::with_three_brokers("2").0;
-        for request in requests {
-            cluster.request(request);
-        }
-        assert_eq!(cluster.image().level(), Level(7));
-    }
-}
-
-#[test]
 fn first_letter_creates_a_topic_that_lists_every_origin() {
     let mut cluster = Cluster::with_three_brokers("2").0;
     cluster.request(change("g", &[(keys::DEAD_LETTER_TOPIC, "dlq.g")], &[]));
     cluster.request(change("repair", &[(keys::DEAD_LETTER_TOPIC, "dlq.repair")], &[]));
-    assert_eq!(cluster.image().level(), Level::FLOOR);
     for (group, origin) in [("g", "b"), ("g", "a"), ("g", "b"), ("repair", "dlq.g")] {
         let request = Request::PrepareDeadLetters { group: group.into(), origin: origin.into() };
         cluster.request(Request::decode(&request.encode()).expect("a request"));
@@ -267,7 +249,6 @@ fn first_letter_creates_a_topic_that_lists_every_origin() {
     let image = cluster.image();
     let origins = |name| Vec::from_iter(image.topic_named(name).expect("it was created").letter_origins());
     assert_eq!([origins("dlq.g"), origins("dlq.repair")], [vec!["a", "b"], vec!["a", "b", "dlq.g"]]);
-    assert_eq!(image.level(), Level(7));
 
     let shortened = AlterTopic {
         name: "dlq.g".into(),

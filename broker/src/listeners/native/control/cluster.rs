@@ -183,7 +183,7 @@ pub(super) async fn drain_broker(
         true => cluster::undrain(caller, broker).await.map(|()| 0)?,
         false => cluster::drain(caller, broker, request.is_kept).await?,
     };
-    Ok(DrainBrokerResponse { leaderships, is_kept: request.is_kept })
+    Ok(DrainBrokerResponse { leaderships })
 }
 
 pub(super) async fn remove_broker(

@@ -68,7 +68,7 @@ pub(super) async fn start(
             is_deleted,
         }
     };
-    Ok(sent::StartMirrorsResponse { topics: started.into_iter().map(encode).collect(), next_topic, follows })
+    Ok(sent::StartMirrorsResponse { topics: started.into_iter().map(encode).collect(), next_topic })
 }
 
 pub(super) async fn describe(

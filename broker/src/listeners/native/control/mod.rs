@@ -82,7 +82,7 @@ pub(super) async fn respond(session: &Session, request: Request) -> Result<Respo
         Request::DescribeMirrors(request) => {
             Response::DescribeMirrors(mirrors::describe(caller, request).await?)
         }
-        Request::RestoreArchive(request) | Request::RestorePoint(request) => {
+        Request::RestoreArchive(request) => {
             Response::RestoreArchive(restore::restore(caller, request).await?)
         }
         Request::PromoteMirrors(request) => {
@@ -96,7 +96,6 @@ pub(super) async fn respond(session: &Session, request: Request) -> Result<Respo
             Response::CertifyUser(users::issue_certificate(caller, request).await?)
         }
         Request::ChangeUser(request) => Response::ChangeUser(users::change(caller, request).await?),
-        Request::ChangePrincipal(request) => Response::ChangePrincipal(users::change(caller, request).await?),
         Request::DescribePrincipal(request) => {
             Response::DescribePrincipal(principals::describe(caller, &request.name).await?)
         }
@@ -109,7 +108,7 @@ pub(super) async fn respond(session: &Session, request: Request) -> Result<Respo
         }
         Request::ListUsers(request) => Response::ListUsers(users::list(caller, &request)?),
         Request::Authority(request) => Response::Authority(users::manage_authority(caller, request).await?),
-        Request::ChangeAclBindings(request) | Request::ChangeHostAclBindings(request) => {
+        Request::ChangeAclBindings(request) => {
             Response::ChangeAclBindings(acl::change_bindings(caller, request).await?)
         }
         Request::CheckAcl(request) => Response::CheckAcl(acl::check(caller, &request)?),
@@ -229,19 +228,19 @@ pub(super) fn request_label(request: Option<&Request>) -> &'static str {
         Request::DescribeArchive(_) => "describe_archive",
         Request::StartMirrors(_) => "start_mirrors",
         Request::DescribeMirrors(_) => "describe_mirrors",
-        Request::RestoreArchive(_) | Request::RestorePoint(_) => "restore_archive",
+        Request::RestoreArchive(_) => "restore_archive",
         Request::PromoteMirrors(_) => "promote_mirrors",
         Request::PlanElection(_) => "plan_election",
         Request::ChangeAcl(_) => "change_acl",
         Request::CertifyUser(_) => "certify_user",
-        Request::ChangeUser(_) | Request::ChangePrincipal(_) => "change_user",
+        Request::ChangeUser(_) => "change_user",
         Request::DescribePrincipal(_) => "describe_principal",
         Request::PreviewAccess(_) => "preview_access",
         Request::ListJoinTokens(_) => "list_join_tokens",
         Request::WithdrawJoinToken(_) => "withdraw_join_token",
         Request::ListUsers(_) => "list_users",
         Request::Authority(_) => "authority",
-        Request::ChangeAclBindings(_) | Request::ChangeHostAclBindings(_) => "change_acl_bindings",
+        Request::ChangeAclBindings(_) => "change_acl_bindings",
         Request::CheckAcl(_) => "check_acl",
         Request::ListAcls(_) => "list_acls",
         Request::ListGroupConfigs(_) => "list_group_configs",

@@ -39,6 +39,13 @@ struct AppliedPart {
     commit: Result<PendingCommit, ShareError>,
 }
 
+struct DecodedAcknowledgement {
+    partition: TopicPartition,
+    range: Acknowledgement,
+    /// The lock that the acknowledgement refers to.
+    lock: EarlierLock,
+}
+
 /// Fails only if the request is malformed, or the group has no memory for it.
 pub(super) fn apply(
     caller: &Caller,
@@ -49,18 +56,14 @@ pub(super) fn apply(
     let memory = session.reserve(requested.len() * ACKNOWLEDGEMENT_BYTES)?;
     let decoded = requested.iter().map(decode_acknowledgement).collect::<Result<Vec<_>, _>>()?;
     let (mut parts, mut first) = (Vec::new(), 0);
-    for of_partition in decoded.chunk_by(|(one, _), (other, _)| one == other) {
-        let partition = of_partition[0].0;
-        let ranges: Vec<_> = of_partition.iter().map(|(_, range)| range.clone()).collect();
+    for of_partition in decoded.chunk_by(|one, other| one.partition == other.partition) {
+        let partition = of_partition[0].partition;
+        let ranges: Vec<_> = of_partition.iter().map(|decoded| decoded.range.clone()).collect();
         let indexes = first..first + ranges.len() as u32;
         first = indexes.end;
 
-        let locks = Vec::from_iter(
-            requested[indexes.start as usize..indexes.end as usize].iter().filter_map(decode_lock),
-        );
-        if !locks.is_empty()
-            && let Err(error) = session.reclaim(caller, partition, &locks)
-        {
+        let locks = Vec::from_iter(of_partition.iter().map(|decoded| decoded.lock.clone()));
+        if let Err(error) = session.reclaim(caller, partition, &locks) {
             parts.push(AppliedPart { partition, indexes, commit: Err(error) });
             continue;
         }
@@ -105,9 +108,7 @@ impl AppliedAcknowledgements {
     }
 }
 
-fn decode_acknowledgement(
-    sent: &ShareAcknowledgement,
-) -> Result<(TopicPartition, Acknowledgement), RequestError> {
+fn decode_acknowledgement(sent: &ShareAcknowledgement) -> Result<DecodedAcknowledgement, RequestError> {
     let kind = match Kind::try_from(sent.kind) {
         Ok(Kind::Gap) => AcknowledgeKind::Gap,
         Ok(Kind::Accept) => AcknowledgeKind::Accept,
@@ -120,24 +121,20 @@ fn decode_acknowledgement(
             return Err(RequestError::invalid(format!("no acknowledgement has the kind {}", sent.kind)));
         }
     };
-    let id =
-        TopicPartition { topic: decode_topic_id(&sent.topic_id)?, partition: PartitionIndex(sent.partition) };
-    let error = &sent.error[..sent.error.floor_char_boundary(ERROR_BYTES_MAX)];
-    let acknowledgement = Acknowledgement {
-        pause: Duration::from_millis(sent.pause_ms.into()),
-        may_be_repeated: sent.deliveries > 0 && kind != AcknowledgeKind::Renew,
-        error: (!error.is_empty()).then(|| error.into()),
-        ..Acknowledgement::new(Offset(sent.first)..Offset(sent.end), kind)
+    let Ok(delivery @ 1..) = u16::try_from(sent.deliveries) else {
+        return Err(RequestError::invalid(format!("no lock has the delivery count {}", sent.deliveries)));
     };
-    Ok((id, acknowledgement))
-}
 
-/// Returns the lock that an acknowledgement refers to. A member of the previous release does not name it.
-fn decode_lock(sent: &ShareAcknowledgement) -> Option<EarlierLock> {
-    let delivery = u16::try_from(sent.deliveries).ok().filter(|delivery| *delivery > 0)?;
-    Some(EarlierLock {
-        offsets: Offset(sent.first)..Offset(sent.end),
-        delivery,
-        leader_epoch: LeaderEpoch(sent.leader_epoch),
-    })
+    let partition =
+        TopicPartition { topic: decode_topic_id(&sent.topic_id)?, partition: PartitionIndex(sent.partition) };
+    let offsets = Offset(sent.first)..Offset(sent.end);
+    let error = &sent.error[..sent.error.floor_char_boundary(ERROR_BYTES_MAX)];
+    let range = Acknowledgement {
+        pause: Duration::from_millis(sent.pause_ms.into()),
+        may_be_repeated: kind != AcknowledgeKind::Renew,
+        error: (!error.is_empty()).then(|| error.into()),
+        ..Acknowledgement::new(offsets.clone(), kind)
+    };
+    let lock = EarlierLock { offsets, delivery, leader_epoch: LeaderEpoch(sent.leader_epoch) };
+    Ok(DecodedAcknowledgement { partition, range, lock })
 }
