@@ -293,6 +293,26 @@ fn a_topic_is_restored_to_before_a_mistake_in_the_running_cluster_and_in_a_new_o
 }
 
 #[test]
+fn a_copy_from_after_the_restore_point_is_no_loss_of_a_restore() {
+    let bucket = Home::new();
+    let dev = start(&bucket);
+    fill(&dev);
+    checkpoint(&dev);
+    dev.home.stdout(&restore(&bucket, &words("--topic t --as duplicate")));
+    // A changed setting causes a new catalog with the same cut.
+    dev.home.stdout(&words("topic alter t -c retention.ms=30d"));
+    block_until("the catalog has the copy", || {
+        dev.home.stdout_unchecked(&restore(&bucket, &["--dry-run"])).contains("duplicate")
+    });
+    dev.stop();
+
+    let dev = start(&bucket);
+    let (report, notes) = dev.home.output(&restore(&bucket, &[]), 0);
+    assert!((report + &notes).contains("\"duplicate\" was created after the cut"), "{notes}");
+    assert_eq!(dev.home.stdout(&words("consume t")), numbered(0..10));
+}
+
+#[test]
 fn an_export_names_the_records_that_are_only_in_the_archive() {
     let bucket = Home::new();
     let data = Home::new();

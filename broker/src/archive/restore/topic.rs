@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 use quire_archive::ArchiveError;
-use quire_archive::catalog::{self, Catalog};
+use quire_archive::catalog::{self, Catalog, CatalogTopic};
 use quire_archive::copy::{CopyTarget, copy_partition};
 use quire_archive::points::show_time;
 use quire_archive::restore::{PartitionPlan, list_warnings};
@@ -68,7 +68,9 @@ impl RestoreJob {
         let created = async {
             let heads = self.copy_partitions(id).await?;
             let refused = self.restore_groups(&copy, &[&copy.topics[0]]).await?;
-            self.propose(&self.creation_records(&copy.topics[0], heads)).await.map(|()| refused)
+            self.propose(&self.creation_records(&self.as_created_now(&copy.topics[0]), heads))
+                .await
+                .map(|()| refused)
         };
         let created = created.await;
         // After a timeout, the topic may still be created.
@@ -111,6 +113,14 @@ impl RestoreJob {
             cut.groups.values_mut().for_each(|group| change_topic(&mut group.offsets, id));
         }
         copy
+    }
+
+    /// A copy under another name is a new topic. With its original's age, it would count as missing from the earlier restore points.
+    fn as_created_now(&self, copy: &CatalogTopic) -> CatalogTopic {
+        if copy.name == self.catalog.topics[0].name {
+            return copy.clone();
+        }
+        CatalogTopic { created_at: self.archive.clock.now().timestamp, ..copy.clone() }
     }
 
     async fn copy_partitions(&self, id: TopicId) -> Result<Heads> {
