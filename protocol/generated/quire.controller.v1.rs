@@ -315,6 +315,9 @@ pub struct RegisterBroker {
     /// The highest feature level that the broker can read.
     #[prost(uint32, tag = "16")]
     pub level: u32,
+    /// The broker has started after a power loss, or from a copy that was made while it ran.
+    #[prost(bool, tag = "17")]
+    pub may_be_copy: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ChangeInSync {

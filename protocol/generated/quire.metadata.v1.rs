@@ -270,7 +270,7 @@ pub struct BrokerRemoved {
     pub broker_id: u32,
 }
 /// The complete state of a partition.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PartitionAssignment {
     #[prost(uint32, tag = "1")]
     pub partition: u32,
@@ -306,6 +306,21 @@ pub struct PartitionAssignment {
     /// The replicas before the running reassignment, in their order.
     #[prost(uint32, repeated, tag = "15")]
     pub original_replicas: ::prost::alloc::vec::Vec<u32>,
+    /// Written only if every broker has feature level 8.
+    #[prost(message, repeated, tag = "16")]
+    pub doubtful_epochs: ::prost::alloc::vec::Vec<DoubtfulEpochs>,
+}
+/// The leader epochs of which a log may lack committed records, because it may be an older copy.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DoubtfulEpochs {
+    /// Absent for the log of the in-sync replicas.
+    #[prost(uint32, optional, tag = "1")]
+    pub eligible_replica: ::core::option::Option<u32>,
+    #[prost(uint32, tag = "2")]
+    pub first: u32,
+    /// Exclusive.
+    #[prost(uint32, tag = "3")]
+    pub end: u32,
 }
 /// The new state of some partitions of one topic, each with its next partition epoch.
 #[derive(Clone, PartialEq, ::prost::Message)]

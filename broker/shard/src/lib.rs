@@ -245,6 +245,7 @@ impl Shard {
             | Event::FromLeader { .. }
             | Event::RepairResponse { .. }
             | Event::Refilled(..)
+            | Event::DropReported { .. }
             | Event::ProposalAnswered { .. } => self.on_replication_event(now, event),
             Event::BrokerRemoved(broker) => self.replication.forget_leader(broker),
             Event::Remove { partition, done } => {

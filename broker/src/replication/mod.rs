@@ -3,6 +3,7 @@
 //! `follower` keeps one replicate stream for each shard and leader, and `leader` serves the other end.
 //! `proposals` sends ISR changes and suspect reports to the controller. `repair` fetches and serves the frames for holes.
 
+mod dropped_records;
 mod follower;
 pub(crate) mod handover;
 mod leader;
@@ -135,6 +136,11 @@ impl ReplicationTask {
                 }
                 Outgoing::ReportSuspect { partition, found_in } => {
                     self.report_suspect(&mut reports, partition, found_in)
+                }
+                Outgoing::ReportDrop { partition, leader_epoch } => {
+                    let report =
+                        dropped_records::report(metadata, router, self.broker, partition, leader_epoch);
+                    under_way.spawn(report.boxed());
                 }
                 Outgoing::ReportSuspectLeader { partition, leader, leader_epoch } => {
                     under_way.spawn(report_suspect_leader(metadata, partition, leader, leader_epoch).boxed());

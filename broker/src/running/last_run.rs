@@ -23,55 +23,45 @@ use crate::process;
 const PREFIX: &str = "running-";
 const UNREPORTED: &str = "running-unreported";
 
-/// How the previous broker on a data directory ended.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum LastRun {
-    /// It stopped in order, or left no mark.
-    Stopped,
-    /// Its process died, or a snapshot was rolled back in place.
-    Killed,
-    PowerLossOrCopy,
-}
-
 /// The file of a running broker. Its methods block, and never fail, because a broker must start and stop on a full disk too.
 #[derive(Clone)]
 pub(super) struct RunMark {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
-    pub(super) last_run: LastRun,
+    /// The name of this process's file.
+    name: String,
+    /// Whether the previous broker ended in a power loss, or this is a copy that was made while it ran. A snapshot that was rolled back in
+    /// place looks like a killed process.
+    pub(super) may_be_copy: bool,
     /// Whether this start, or one that ended too early, must raise the event.
     is_unreported: bool,
 }
 
-/// The facts about a start that decide whether it raises the event.
-#[derive(Clone, Copy)]
-pub(super) struct Start {
-    /// The directory is already known to be a copy.
-    pub(super) is_copy: bool,
-    /// See [`leads_at_once`].
-    pub(super) leads_at_once: bool,
-}
-
 impl RunMark {
-    /// Replaces the previous broker's mark.
-    pub(super) fn create(disk: Arc<dyn Disk>, dir: &Path, start: Start) -> RunMark {
+    /// Reads the previous broker's mark. `is_copy` says that the directory is already known to be a copy.
+    pub(super) fn read(disk: Arc<dyn Disk>, dir: &Path, is_copy: bool) -> RunMark {
         let id = process::page_cache_id(dir);
         let name = format!("{PREFIX}{}", id.as_deref().unwrap_or("unknown"));
-        let mut mark =
-            RunMark { disk, dir: dir.to_owned(), last_run: LastRun::Stopped, is_unreported: false };
-        let names = mark.names();
-        mark.last_run = match &names[..] {
-            [] => LastRun::Stopped,
-            [found] if *found == name && id.is_some() && !start.is_copy => LastRun::Killed,
-            _ => LastRun::PowerLossOrCopy,
-        };
-        mark.is_unreported = names.iter().any(|name| name == UNREPORTED)
-            || (mark.last_run == LastRun::PowerLossOrCopy && start.leads_at_once);
+        let mut mark = RunMark { disk, dir: dir.to_owned(), name, may_be_copy: false, is_unreported: false };
 
-        if let Err(error) = mark.store(&name) {
+        let mut names = mark.names();
+        mark.is_unreported = names.iter().any(|name| name == UNREPORTED);
+        names.retain(|name| name != UNREPORTED);
+        mark.may_be_copy = match &names[..] {
+            [] => false,
+            [found] => *found != mark.name || id.is_none() || is_copy,
+            _ => true,
+        };
+        mark
+    }
+
+    /// Replaces the previous broker's mark. See [`leads_at_once`] for the argument.
+    pub(super) fn replace(mut self, leads_at_once: bool) -> RunMark {
+        self.is_unreported |= self.may_be_copy && leads_at_once;
+        if let Err(error) = self.store(&self.name) {
             tracing::warn!(%error, "the next start may not report a power loss");
         }
-        mark
+        self
     }
 
     pub(super) fn remove(self) {
@@ -187,9 +177,7 @@ mod tests {
     #[cfg(target_os = "linux")]
     fn every_start_finds_a_power_loss_until_its_event_is_stored() {
         let dir = tempfile::tempdir().expect("a folder");
-        let start = |leads_at_once| {
-            RunMark::create(Arc::new(OsDisk), dir.path(), Start { is_copy: false, leads_at_once })
-        };
+        let start = |leads_at_once| RunMark::read(Arc::new(OsDisk), dir.path(), false).replace(leads_at_once);
         let lose_power =
             || std::fs::write(dir.path().join("running-in-an-earlier-boot"), "").expect("it is written");
         lose_power();

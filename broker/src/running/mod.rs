@@ -6,7 +6,6 @@
 mod credentials;
 mod deleted_topics;
 mod disk_space;
-mod dropped_records;
 mod error;
 mod events;
 mod features;

@@ -18,8 +18,8 @@ use super::disk_space::{Reserve, SpaceMonitor};
 use super::error::StartError;
 use super::features::{self, EarlyFeatures};
 use super::journal::OpenJournal;
-use super::last_run::{LastRun, RunMark, Start, leads_at_once};
-use super::{dropped_records, events, unreadable_logs};
+use super::last_run::{RunMark, leads_at_once};
+use super::{events, unreadable_logs};
 use crate::cluster::{Cluster, ClusterOptions, refuse_old_cluster};
 use crate::config::{Config, HostPort};
 use crate::directory_mark::DirectoryMark;
@@ -130,12 +130,20 @@ impl LogOpener<'_> {
         if !cluster.is_only_broker(broker) {
             partitions.wait_all_open().await;
         }
+        let (disk, dir) = (Arc::clone(&self.disk), self.settings.broker.data_dir.clone());
+        let (mark, run) = blocking(move || {
+            let mark = Arc::new(DirectoryMark::open(Arc::clone(&disk), &dir));
+            let run = RunMark::read(disk, &dir, mark.is_copy());
+            (mark, run)
+        })
+        .await;
         let peer = cluster.peer_address(self.settings);
         let registration = RegisterBroker {
             peer_host: peer.host,
             peer_port: peer.port,
             node: cluster.metadata.node_id(),
             suspects: partitions.suspects(),
+            may_be_copy: run.may_be_copy,
             ..self.registration()
         };
         self.progress.set_phase(StartPhase::Registering);
@@ -145,21 +153,12 @@ impl LogOpener<'_> {
         cluster.wait_until_unfenced().await;
         journal.start_marking(&mut cluster, Arc::clone(&self.metrics.shards));
         journal.report_loss(&mut cluster).await;
-        let disk = Arc::clone(&self.disk);
-        let dir = self.settings.broker.data_dir.clone();
         let image = Metadata::image(&cluster.view.metadata);
         let leads_at_once = leads_at_once(&image, broker);
-        let (run, mark) = blocking(move || {
-            let mark = DirectoryMark::open(Arc::clone(&disk), &dir);
-            (RunMark::create(disk, &dir, Start { is_copy: mark.is_copy(), leads_at_once }), Arc::new(mark))
-        })
-        .await;
+        let run = blocking(move || run.replace(leads_at_once)).await;
         run.report(&mut cluster, &image);
         cluster.spawn(events::store_events(cluster.view.clone()));
-        cluster.spawn(unreadable_logs::report(cluster.view.clone(), partitions.clone()));
-        if run.last_run != LastRun::Stopped {
-            cluster.spawn(dropped_records::report(cluster.view.clone(), partitions));
-        }
+        cluster.spawn(unreadable_logs::report(cluster.view.clone(), partitions));
         Ok((
             OpenStorage {
                 clock,

@@ -6,10 +6,13 @@ use std::path::{Path, PathBuf};
 use quire_test_support::{block_until, copy_all};
 
 use crate::archive_restore::{files, restore};
+use crate::findings::has_finding;
 use crate::site::Site;
 use crate::standby::transfer;
 use crate::support::{Dev, Home, numbered, path, words};
 use crate::three::ThreeBrokers;
+
+const TRUNCATION: &str = "truncating uncommitted records";
 
 fn start(data: &Home, bucket: &Home, brokers: &str) -> Dev {
     Dev::start_in(
@@ -181,40 +184,110 @@ fn a_copy_reports_that_transactions_may_be_partial_and_a_restart_does_not() {
     site.await_output("cluster status", WARNING);
 }
 
-/// The leader commits alone, so the other replica cannot know whether its last record was acknowledged.
-#[test]
-#[ignore = "slow"]
-fn records_that_are_dropped_for_an_older_copy_are_reported() {
-    let mut three = ThreeBrokers::start();
-    let copy = Home::new();
-    three.home.stdout(&words("topic create t --partitions 1 --replicas 2"));
+/// Creates the topic `t` with two replicas and one record. Returns its leader, its follower and the third broker.
+fn create_pair(three: &ThreeBrokers, min_in_sync: u32) -> [u32; 3] {
+    let create = format!("topic create t --partitions 1 --replicas 2 -c min.insync.replicas={min_in_sync}");
+    three.home.stdout(&words(&create));
     three.home.run_with_stdin(&words("produce t"), numbered(0..1));
     three.home.stdout(&words("cluster ready --wait 50s"));
+
     let topic = three.home.json(&words("topic describe t --json")).remove(0);
     let [leader, follower] =
         [0, 1].map(|index| topic["partitions"][0]["replicas"][index].as_u64().expect("an id") as u32);
+    let third = (1..=3).find(|id| ![leader, follower].contains(id)).expect("one broker has no replica");
+    [leader, follower, third]
+}
+
+fn kill_and_await_fencing(three: &mut ThreeBrokers, broker: u32, asked: u32) {
+    three.kill(broker);
+    three.wait_for_status(asked, "the broker is fenced", |status| {
+        status["brokers"][broker as usize - 1]["state"] == "fenced"
+    });
+}
+
+/// Appends a record that is not committed, because the leader has no follower.
+#[cfg(target_os = "linux")]
+fn append_to_leader(three: &ThreeBrokers, leader: u32, value: &'static str) {
+    use quire_client::{Acks, Client, Profile, Record};
+
+    let profile = Profile::load_file(&three.data(leader).join("client-profile.toml")).expect("it exists");
+    tokio::runtime::Runtime::new().expect("a runtime").block_on(async {
+        let client = Client::connect_with(profile).await.expect("it connects");
+        let producer = client.producer().acks(Acks::Leader).build();
+        producer.send("t", Record::from_value(value)).await.expect("the leader appends it");
+    });
+}
+
+/// The leader commits alone, so the other replica cannot know whether its last record was acknowledged.
+fn check_loss_is_reported(restore_copy: impl Fn(&Path, &Path)) {
+    let mut three = ThreeBrokers::start();
+    let [leader, follower, third] = create_pair(&three, 1);
+    let copy = Home::new();
     copy_all(&three.data(leader), copy.path()).expect("it is copied");
     three.home.run_with_stdin(&words("produce t"), numbered(1..2));
 
-    three.kill(follower);
-    three.wait_for_status(leader, "the follower is fenced", |status| {
-        status["brokers"][follower as usize - 1]["state"] == "fenced"
-    });
+    kill_and_await_fencing(&mut three, follower, leader);
     three.kill(leader);
     // An active controller would recognize the copy, which would then wait for both other brokers.
-    let third = (1..=3).find(|id| ![leader, follower].contains(id)).expect("one broker has no replica");
     three.wait_for_status(third, "no controller is active", |status| status["controller"].is_null());
-    fs::remove_dir_all(three.data(leader)).expect("it is removed");
-    copy_all(copy.path(), &three.data(leader)).expect("it is copied");
+    restore_copy(copy.path(), &three.data(leader));
     three.restart(leader);
     three.wait_responsive(leader);
-    three.wait_for_status(leader, "it reports the copy", |status| {
-        status.to_string().contains("or from a copy")
-    });
     three.home.run_with_stdin(&words("produce t"), numbered(2..3));
 
+    // Neither a crash before the drop nor one right after it hides the loss.
+    three.kill(leader);
+    three.restart(leader);
     three.restart(follower);
-    three.wait_for_status(leader, "it reports the loss", |status| {
-        status.to_string().contains("have dropped records")
+    block_until("the follower drops its record", || three.log(follower).contains(TRUNCATION));
+    (1..=3).for_each(|broker| three.kill(broker));
+    (1..=3).for_each(|broker| three.restart(broker));
+    three.wait_responsive(leader);
+    three.wait_for_status(leader, "it reports the loss", |status| has_finding(status, "records-dropped"));
+}
+
+#[test]
+#[ignore = "slow"]
+fn records_that_are_dropped_for_an_older_copy_are_reported() {
+    check_loss_is_reported(|copy, data| {
+        fs::remove_dir_all(data).expect("it is removed");
+        copy_all(copy, data).expect("it is copied");
     });
+}
+
+/// The directory and its mark of creation stay the same files, so the start looks like one after a kill.
+#[test]
+#[ignore = "slow"]
+fn records_that_are_dropped_for_a_volume_that_was_rolled_back_in_place_are_reported() {
+    check_loss_is_reported(|copy, data| {
+        let is_mark = |file: &PathBuf| {
+            file.file_name().is_some_and(|name| name.to_string_lossy().starts_with("created-"))
+        };
+        for file in files(data).into_iter().filter(|file| !is_mark(file)) {
+            fs::remove_file(file).expect("it is removed");
+        }
+        copy_all(copy, data).expect("it is copied");
+    });
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+#[ignore = "slow"]
+fn uncommitted_records_that_are_dropped_after_a_crash_of_all_brokers_are_no_event() {
+    let mut three = ThreeBrokers::start();
+    let [leader, follower, third] = create_pair(&three, 2);
+    kill_and_await_fencing(&mut three, follower, leader);
+    append_to_leader(&three, leader, "1");
+    three.kill(leader);
+    three.kill(third);
+
+    three.restart(follower);
+    three.restart(third);
+    three.wait_responsive(follower);
+    append_to_leader(&three, follower, "2");
+    three.restart(leader);
+
+    let status = three.wait_for_status(follower, "all is well", |status| status["is_well"] == true);
+    assert!(three.log(leader).contains(TRUNCATION) && !has_finding(&status, "records-dropped"), "{status}");
+    assert_eq!(three.home.stdout(&words("consume t")), numbered(0..1) + &numbered(2..3));
 }

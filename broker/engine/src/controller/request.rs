@@ -311,6 +311,8 @@ pub struct RegisterBroker {
     /// The epoch of the registration that this one replaces; `None` replaces any. A request that arrives after its process has ended
     /// would otherwise replace its successor's, and look like one from an older copy of the data directory.
     pub replaces: Option<u64>,
+    /// Whether the broker has started after a power loss, or from a copy that was made while it ran. Its logs cannot show which.
+    pub may_be_copy: bool,
     /// The advertised addresses of the broker's Kafka listeners.
     pub kafka: Vec<KafkaAddress>,
     /// The highest feature level that the broker can read.

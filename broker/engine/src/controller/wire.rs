@@ -424,6 +424,7 @@ impl RegisterBroker {
             is_alone: self.is_alone,
             remembered_epoch: self.remembered_epoch,
             replaces: self.replaces,
+            may_be_copy: self.may_be_copy,
             kafka: KafkaAddress::all_to_stored(&self.kafka),
             level: self.level.0,
         }
@@ -447,6 +448,7 @@ impl RegisterBroker {
             is_alone: sent.is_alone,
             remembered_epoch: sent.remembered_epoch,
             replaces: sent.replaces,
+            may_be_copy: sent.may_be_copy,
             kafka: KafkaAddress::all_from_stored(sent.kafka)?,
             level: Level(sent.level),
         })

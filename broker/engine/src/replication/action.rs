@@ -171,6 +171,14 @@ pub enum FollowerAction {
         /// The offset up to which the leader's log and this replica's log agree.
         from: Offset,
     },
+    /// Store an event about records that must be dropped, and may have been acknowledged. Repeated until
+    /// [`DropReported`](super::FollowerInput::DropReported) arrives.
+    ReportDrop {
+        /// The first of those records.
+        from: Offset,
+        /// The offset after the last one.
+        end: Offset,
+    },
     /// Cancel the follow request.
     Unfollow,
 }

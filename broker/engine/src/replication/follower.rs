@@ -15,6 +15,11 @@
 //!
 //! The last records of a log can be committed without the follower knowing it. So before it drops them for a leader that is alone in
 //! the ISR, it offers to lead, in the phase `Offering` or `OfferingWholeLog`. It drops them only if the leader declines.
+//!
+//! A leader that may run on an older copy can lack acknowledged records of some [epochs](crate::controller::image::doubtful_epochs).
+//! The follower drops records of those epochs only after an event is stored, so that no crash hides the loss.
+
+use std::ops::Range;
 
 use quire_protocol::topic_config::Sync;
 use quire_protocol::{LeaderEpoch, Offset, limits};
@@ -29,7 +34,7 @@ use crate::machine::EventMachine;
 use crate::mutant::{self, Mutant};
 
 /// The initial state of a [`Follower`].
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 pub struct FollowerStart {
     /// The leader epoch to follow.
     pub leader_epoch: LeaderEpoch,
@@ -49,6 +54,8 @@ pub struct FollowerStart {
     pub is_damaged: bool,
     /// An unclean election allows discarding committed records from before this epoch that the leader lacks.
     pub discardable_before: LeaderEpoch,
+    /// This log's records of the leader's doubtful epochs.
+    pub doubtful: Range<Offset>,
 }
 
 /// The state machine that keeps a replica identical to its leader's.
@@ -82,6 +89,8 @@ pub struct Follower {
     /// Where the log was last reset.
     reset_at: Option<Offset>,
     discardable_before: LeaderEpoch,
+    /// The records that need a report before they are dropped. Empty after that report, and once the leader has accepted the log.
+    doubtful: Range<Offset>,
 }
 
 /// Whether the log must be dropped and fetched whole.
@@ -140,6 +149,7 @@ impl Follower {
             start_wait: LogStartWait::default(),
             reset_at: None,
             discardable_before: start.discardable_before,
+            doubtful: start.doubtful,
         };
         follower.assert_invariants();
         if start.is_damaged {
@@ -244,6 +254,21 @@ impl Follower {
         actions.push(FollowerAction::LeaderLacks { from: shared });
     }
 
+    /// Keeps the log unchanged if it has doubtful records after `shared`, and requests their report. Returns whether it does.
+    fn report_before_drop(&mut self, now: Time, shared: Offset, actions: &mut Vec<FollowerAction>) -> bool {
+        let from = self.doubtful.start.max(shared).max(self.log_start);
+        let end = self.doubtful.end.min(self.ends.log_end);
+        if from >= end {
+            return false;
+        }
+
+        self.phase = Phase::Waiting;
+        self.retry_at = Some(now + limits::LACKING_LEADER_RETRY_INTERVAL);
+        actions.push(FollowerAction::Unfollow);
+        actions.push(FollowerAction::ReportDrop { from, end });
+        true
+    }
+
     fn on_follow_accepted(
         &mut self,
         now: Time,
@@ -269,6 +294,9 @@ impl Follower {
                     self.refuse_truncation(now, from, actions);
                     return;
                 }
+                if from != end && self.report_before_drop(now, from, actions) {
+                    return;
+                }
                 self.reset = ResetState::Due;
             }
             self.send_follow_request(actions);
@@ -285,6 +313,9 @@ impl Follower {
             self.refuse_truncation(now, from, actions);
             return;
         }
+        if !self.needs_reset() && self.report_before_drop(now, from, actions) {
+            return;
+        }
         // A log that ends at the leader's log start cannot be compared. It is reset unless all its records are known to be committed.
         let is_dubious = from == log_start && self.high_watermark < from;
         if self.needs_reset() || from != self.ends.log_end || is_dubious {
@@ -293,6 +324,7 @@ impl Follower {
         }
         self.phase = Phase::Fetching;
         self.leader_start = Some(log_start);
+        self.doubtful = Range::default();
         self.reported = None;
         self.report_progress(actions);
         self.advance_offsets(now, high_watermark, log_start, actions);
@@ -305,6 +337,11 @@ impl Follower {
         own: Option<EpochEnd>,
         actions: &mut Vec<FollowerAction>,
     ) {
+        if let Phase::Offering(shared) | Phase::OfferingWholeLog(shared) = self.phase
+            && self.report_before_drop(now, shared, actions)
+        {
+            return;
+        }
         if let Phase::Offering(to) = self.phase {
             self.phase = Phase::Truncating;
             actions.push(FollowerAction::Truncate { to, is_committed: false });
@@ -322,6 +359,9 @@ impl Follower {
         let shared_end = shared.unwrap_or(self.log_start.min(leader.end));
         if self.has_commits_after(shared_end) {
             self.refuse_truncation(now, shared_end, actions);
+            return;
+        }
+        if self.report_before_drop(now, shared_end, actions) {
             return;
         }
         match shared {
@@ -547,6 +587,7 @@ impl EventMachine for Follower {
             FollowerInput::ResetDone { at } => {
                 self.reset = ResetState::NotNeeded;
                 self.reset_at = Some(at);
+                self.doubtful = Range::default();
                 self.log_start = at;
                 self.high_watermark = at;
                 self.on_truncated(Progress { log_end: at, durable_end: at }, None, actions);
@@ -576,6 +617,12 @@ impl EventMachine for Follower {
                     }
                     actions.push(FollowerAction::Unfollow);
                     self.schedule_reset(actions);
+                }
+            }
+            FollowerInput::DropReported => {
+                self.doubtful = Range::default();
+                if self.phase == Phase::Waiting {
+                    self.send_follow_request(actions);
                 }
             }
             FollowerInput::Reconfigured { sync, is_counted, discardable_before } => {

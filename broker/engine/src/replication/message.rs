@@ -171,6 +171,8 @@ pub enum FollowerInput {
     TruncationFailed,
     /// Records in the log are damaged.
     Damaged,
+    /// The metadata have the event of [`ReportDrop`](super::FollowerAction::ReportDrop).
+    DropReported,
     /// The metadata or the topic's settings changed.
     Reconfigured {
         /// The topic's sync policy, which decides if a batch must be on disk to count as replicated.

@@ -1,5 +1,6 @@
 //! The metadata that a broker needs about a partition that it replicates.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use quire_engine::controller::Image;
@@ -26,6 +27,8 @@ pub struct Assignment {
     pub is_counted: bool,
     /// The last leader epoch that started with an unclean election.
     pub unclean_epoch: Option<LeaderEpoch>,
+    /// The leader epochs of which the leader may lack committed records, because it may run on an older copy.
+    pub doubtful_epochs: Range<LeaderEpoch>,
     /// How the leader was elected.
     pub election: Election,
     /// The witnesses that this replica waits for, if all of them are down.
@@ -108,6 +111,7 @@ impl Assignment {
             membership: Membership::single_replica(broker, 1),
             is_counted: true,
             unclean_epoch: None,
+            doubtful_epochs: Range::default(),
             election: Election::Clean,
             absent_witnesses: Vec::new(),
             repairs_holes: false,
@@ -158,6 +162,7 @@ impl Assignment {
             },
             is_counted: partition.relies_on_replica(broker),
             unclean_epoch: partition.unclean_epoch,
+            doubtful_epochs: partition.doubtful.in_sync.clone(),
             election: Election::of(partition),
             absent_witnesses: partition.awaited_witnesses().filter(|_| is_stuck).collect(),
             repairs_holes: partition.replicas.len() > 1,

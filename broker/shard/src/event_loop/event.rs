@@ -160,6 +160,13 @@ pub enum Event {
         /// The proposal's outcome.
         outcome: Outcome,
     },
+    /// The metadata have the event of an [`Outgoing::ReportDrop`].
+    DropReported {
+        /// The partition.
+        partition: TopicPartition,
+        /// The leader epoch of the request. The response for an earlier leader does not count.
+        leader_epoch: LeaderEpoch,
+    },
     /// Release a partition that was deleted or moved away.
     Remove {
         /// The partition.
@@ -262,6 +269,13 @@ pub enum Outgoing {
         partition: TopicPartition,
         /// The leader epoch of the replica's role when it found the fault.
         found_in: LeaderEpoch,
+    },
+    /// Store the event that a follower drops records which may have been acknowledged. Repeated until [`Event::DropReported`] arrives.
+    ReportDrop {
+        /// The partition.
+        partition: TopicPartition,
+        /// The leader epoch that the replica follows.
+        leader_epoch: LeaderEpoch,
     },
     /// Report to the controller that the leader lacks committed records. Repeated while that is so.
     ReportSuspectLeader {

@@ -11,8 +11,10 @@ pub(crate) mod credit;
 pub(crate) mod throttle;
 
 use std::collections::VecDeque;
+use std::ops::Range;
 
 use quire_engine::Time;
+use quire_engine::controller::image::mirrors::MirrorState;
 use quire_engine::machine::EventMachine;
 use quire_engine::mutant::{self, Mutant};
 use quire_engine::replication::{EpochEnd, Follower, FollowerAction, FollowerInput, FollowerStart, Join};
@@ -69,6 +71,8 @@ pub(crate) struct FollowerRole {
     leader_start: Offset,
     /// Whether a log message has reported that the leader lacks committed records.
     has_logged_lack: bool,
+    /// Whether a log message has named the doubtful records that this replica drops.
+    has_logged_drop: bool,
     /// It was logged that the replica waits for witnesses that are down.
     has_logged_wait: bool,
 }
@@ -87,6 +91,7 @@ impl FollowerRole {
             is_counted: assignment.is_counted,
             is_damaged: !core.is_intact(),
             discardable_before: discardable_epoch_limit(core, assignment),
+            doubtful: doubtful_offsets(core, assignment),
         };
         let mut following = FollowerRole {
             leader,
@@ -111,6 +116,7 @@ impl FollowerRole {
             resets_at: None,
             leader_start: Offset::ZERO,
             has_logged_lack: false,
+            has_logged_drop: false,
             has_logged_wait: false,
         };
         following.log_wait(core, assignment);
@@ -173,6 +179,12 @@ impl FollowerRole {
     pub(crate) fn on_link_change(&mut self, core: &mut PartitionCore, now: Now, is_up: bool) {
         self.forget_request();
         self.handle_input(core, now, if is_up { FollowerInput::LinkUp } else { FollowerInput::LinkDown });
+    }
+
+    pub(crate) fn on_drop_reported(&mut self, core: &mut PartitionCore, now: Now, leader_epoch: LeaderEpoch) {
+        if leader_epoch == self.follower.leader_epoch() {
+            self.handle_input(core, now, FollowerInput::DropReported);
+        }
     }
 
     /// Records the slot of the outgoing follow request. Returns how much of the window is granted at once.
@@ -330,7 +342,6 @@ impl FollowerRole {
         self.handle_input(core, now, input);
         if self.follower.is_fetching() {
             core.origin.on_joined(&join);
-            core.shared.unseen_epochs.on_replicating(join.leader_epoch);
             core.log.inherit_compaction(compacted_to);
             if !mutant::is_on(Mutant::RemovalsInherited) {
                 core.log.inherit_removals(removed_to);
@@ -651,6 +662,7 @@ impl FollowerRole {
             FollowerAction::Report(ends) => self.report = Some(ends),
             FollowerAction::ReportSuspect => core.report_suspect(),
             FollowerAction::LeaderLacks { from } => self.on_leader_missing_records(core, from),
+            FollowerAction::ReportDrop { from, end } => self.report_drop(core, from, end),
             FollowerAction::Unfollow => {
                 self.cancel_follow(core);
             }
@@ -686,6 +698,16 @@ impl FollowerRole {
             "the leader lacks committed records, from this offset on: this replica keeps them and does not follow it. The \
              controller elects another replica that has them. If there is none, start the brokers that are down, or give these \
              records up: {}", command!("topic elect {} --unclean {}", topic, partition));
+    }
+
+    fn report_drop(&mut self, core: &mut PartitionCore, from: Offset, end: Offset) {
+        core.outbound.push(Outbound::ReportDrop { leader_epoch: self.follower.leader_epoch() });
+        if !std::mem::replace(&mut self.has_logged_drop, true) {
+            tracing::error!(
+                partition = %core.shared, leader = %self.leader, %from, %end,
+                "this replica drops records that a restarted leader lacked; they may have been acknowledged"
+            );
+        }
     }
 
     fn truncate(&mut self, core: &mut PartitionCore, to: Offset, is_committed: bool) {
@@ -748,6 +770,24 @@ fn discardable_epoch_limit(core: &PartitionCore, assignment: &Assignment) -> Lea
             .max(core.due_truncation(assignment).map(|it| it.leader_epoch))
             .unwrap_or_default(),
     }
+}
+
+/// Returns this log's records of the leader's doubtful epochs.
+fn doubtful_offsets(core: &PartitionCore, assignment: &Assignment) -> Range<Offset> {
+    // A mirror copies its records again.
+    if assignment.mirror != MirrorState::Writable {
+        return Range::default();
+    }
+
+    // Unclean elections and promotions report what they give up.
+    let given_up_before =
+        assignment.unclean_epoch.max(assignment.truncation.as_ref().map(|it| it.leader_epoch));
+    let first = assignment.doubtful_epochs.start.max(given_up_before.unwrap_or_default());
+    let start_of = |epoch: LeaderEpoch| match epoch.0.checked_sub(1) {
+        Some(previous) => core.log.epochs().start_after(LeaderEpoch(previous)),
+        None => Offset::ZERO,
+    };
+    start_of(first)..start_of(assignment.doubtful_epochs.end)
 }
 
 fn last_epoch(core: &PartitionCore) -> Option<LeaderEpoch> {

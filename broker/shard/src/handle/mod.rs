@@ -32,7 +32,6 @@ use crate::assigner::assignment::{Assignment, Election};
 use crate::error::RequestError;
 use crate::handle::reply::{Reply, ReplyCollector};
 use crate::handle::request::{CopyRequest, ProduceRequest, Request};
-use crate::leader::unseen_epochs::UnseenEpochs;
 use crate::partition::repair::Holes;
 use crate::partition::salvage::LastSurvey;
 
@@ -171,7 +170,6 @@ pub struct SharedPartition {
     /// The last high watermark that a leader has sent to this replica while it was out of sync.
     leader_high_watermark: AtomicU64,
     pub(crate) last_survey: LastSurvey,
-    pub(crate) unseen_epochs: UnseenEpochs,
     holes: ArcSwap<Holes>,
     /// Set once, when the log is open.
     reader: OnceLock<LogReader>,
@@ -439,7 +437,6 @@ impl SharedPartition {
             elected_in: AtomicU32::new(0),
             leader_high_watermark: AtomicU64::new(0),
             last_survey: LastSurvey::default(),
-            unseen_epochs: UnseenEpochs::default(),
             holes: ArcSwap::default(),
             reader: OnceLock::new(),
             watermarks: watch::Sender::new(Watermarks::default()),

@@ -19,7 +19,6 @@ pub(crate) mod linger;
 pub(crate) mod refill;
 pub(crate) mod removals;
 pub(crate) mod resuming;
-pub(crate) mod unseen_epochs;
 pub(crate) mod waiters;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -334,7 +333,6 @@ impl LeaderRole {
         request: &replicate::Follow,
         response: FollowResponse,
     ) {
-        core.shared.on_follow_response(link.follower(), request, &response);
         let (slot, leader_epoch) = (request.slot, self.leader.leader_epoch());
         let send = |message| link.send(SlotMessage { partition: request.partition, leader_epoch, message });
         let message = match response {

@@ -311,6 +311,12 @@ impl Partition {
         }
     }
 
+    pub(crate) fn on_drop_reported(&mut self, now: Now, leader_epoch: LeaderEpoch) {
+        if let Role::Following(following) = &mut self.role {
+            following.on_drop_reported(&mut self.core, now, leader_epoch);
+        }
+    }
+
     /// Records the slot of the follow request that is being sent. Returns the request's initial credit.
     pub(crate) fn on_follow_request(&mut self, slot: u32, window: CreditWindow) -> u32 {
         match &mut self.role {

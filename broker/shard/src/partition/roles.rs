@@ -167,7 +167,6 @@ impl Partition {
         pending: PendingReplies,
     ) -> Role {
         self.core.continue_archived_chain();
-        self.core.shared.unseen_epochs.on_replicating(assignment.leader_epoch);
         let mut leading = LeaderRole::start(&mut self.core, now, assignment, pending);
         // An announcement can overtake the metadata that make this broker the leader.
         if let Some(announced_at) = self.handover_announced_at {

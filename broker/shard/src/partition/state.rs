@@ -145,6 +145,8 @@ pub(crate) enum Outbound {
     ReportSuspect { found_in: LeaderEpoch },
     /// Reports to the controller that the leader's replica may lack committed records.
     ReportSuspectLeader { leader: BrokerId, leader_epoch: LeaderEpoch },
+    /// Stores the event that this replica drops records which may have been acknowledged.
+    ReportDrop { leader_epoch: LeaderEpoch },
 }
 
 pub(crate) fn log_options(config: &TopicConfig, assignment: &Assignment, limits: &Limits) -> LogOptions {

@@ -65,7 +65,6 @@ impl Shard {
         let slot = match opened {
             Ok(OpenedLog { log, report, producers, salvage }) => {
                 report_recovery(&shared, &report);
-                shared.unseen_epochs.on_opened(log.leader_epoch());
                 // A reopened log may have had no room to persist that it is suspect.
                 let is_suspect = report.is_suspect || shared.is_marked_suspect();
                 if is_suspect {

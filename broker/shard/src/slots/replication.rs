@@ -161,6 +161,12 @@ impl Shard {
                     self.mark_dirty(id);
                 }
             }
+            Event::DropReported { partition: id, leader_epoch } => {
+                if let Some(partition) = self.open_partition(id) {
+                    partition.on_drop_reported(now, leader_epoch);
+                    self.mark_dirty(id);
+                }
+            }
             Event::RepairResponse { partition: id, source, from, response } => {
                 if let Some(partition) = self.open_partition(id) {
                     partition.on_repair_response((source, from), response);
@@ -266,6 +272,9 @@ impl Shard {
                     replication.outgoing.push(Outgoing::Propose { partition: id, proposal });
                 }
                 Outbound::ReportSuspect { found_in } => replication.report_suspect(id, found_in),
+                Outbound::ReportDrop { leader_epoch } => {
+                    replication.outgoing.push(Outgoing::ReportDrop { partition: id, leader_epoch });
+                }
                 Outbound::ReportSuspectLeader { leader, leader_epoch } => {
                     replication.outgoing.push(Outgoing::ReportSuspectLeader {
                         partition: id,

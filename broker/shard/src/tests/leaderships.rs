@@ -229,25 +229,3 @@ fn removing_a_failed_partition_clears_the_write_blocker() {
         assert_eq!((removed.try_recv(), rig.shard.write_blocker()), (Ok(()), None));
     }
 }
-
-#[test]
-fn only_a_restarted_leader_notes_the_records_that_a_follower_drops() {
-    let lost = Some(Offset(1)..Offset(5));
-    for (is_restarted, unclean_epoch, expected) in
-        [(false, None, None), (true, None, lost), (true, Some(LeaderEpoch(2)), None)]
-    {
-        let mut rig = Rig::with_first_record(TopicConfig::default());
-        if is_restarted {
-            rig = Rig::with_epoch(rig.disk.fork(2), TopicConfig::default(), LeaderEpoch(2));
-        }
-        rig.assign(Assignment { unclean_epoch, ..leader_assignment(3, &[OTHER]) });
-        rig.apply(Event::Follow {
-            link: Arc::new(Downlink::new(OTHER)),
-            follow: follow_request(3, 1, Offset(5)),
-        });
-        assert_eq!(rig.shared.unseen_epochs.take_dropped(), None, "the follower may still keep them");
-
-        rig.catch_up_follower(3, 1);
-        assert_eq!(rig.shared.unseen_epochs.take_dropped(), expected);
-    }
-}

@@ -856,6 +856,10 @@ impl RunningBroker {
                 }
                 self.suspects.insert(partition, found_in);
             }
+            // The simulated metadata have no events.
+            Outgoing::ReportDrop { partition, leader_epoch } => {
+                self.events.push(Event::DropReported { partition, leader_epoch })
+            }
             Outgoing::ReportSuspectLeader { partition, leader, leader_epoch } => {
                 let Some(epoch) = self.image().broker(leader).map(|known| known.epoch) else { return };
                 let leader_epoch = Some(leader_epoch);

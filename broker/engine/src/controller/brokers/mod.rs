@@ -105,6 +105,7 @@ pub(super) fn register(image: &Image, request: RegisterBroker) -> Result<(u64, V
         let context = ReconcileContext {
             suspect: is_suspect.then_some(id),
             restarted: Some(id),
+            copied: request.may_be_copy.then_some(id),
             ..ReconcileContext::new(&after, topic)
         };
         reconcile_partition(context, partition, partition.clone())

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use quire_protocol::topic_config::TopicConfig;
 use quire_protocol::{BrokerId, CollectBTree, PartitionIndex, is_internal_topic, limits};
 
+use crate::controller::image::doubtful_epochs::DoubtfulEpochs;
 use crate::controller::image::marks::BrokerMarks;
 use crate::controller::image::origin::EPOCHS_SKIPPED;
 use crate::controller::image::settings::requested_value_key;
@@ -153,6 +154,7 @@ fn make_sole_leader(before: &Partition, survivor: BrokerId, is_complete: bool) -
         suspects: Vec::new(),
         unclean_epoch: before.unclean_epoch,
         witnesses: Vec::new(),
+        doubtful: DoubtfulEpochs::default(),
     };
     after.leader_epoch.0 = before.leader_epoch.0.saturating_add(EPOCHS_SKIPPED);
     if !is_complete {

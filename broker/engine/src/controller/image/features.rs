@@ -18,6 +18,8 @@ pub struct Level(pub u32);
 /// A stored or replicated form above [`Level::FLOOR`], which the previous release does not understand.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Feature {
+    /// The doubtful epochs of partitions. An older controller would drop some of them, and keep others for too long.
+    DoubtfulEpochs,
     /// A group's stored starts and losses. An older coordinator would stop at their records.
     GroupLosses,
 }
@@ -39,7 +41,7 @@ impl Feature {
     /// Returns the lowest level that has this feature.
     pub fn level(self) -> Level {
         match self {
-            Feature::GroupLosses => Level(8),
+            Feature::DoubtfulEpochs | Feature::GroupLosses => Level(8),
         }
     }
 }

@@ -6,6 +6,7 @@ pub mod acls;
 pub(super) mod apply;
 pub mod archive;
 mod dead_letters;
+pub mod doubtful_epochs;
 pub mod events;
 pub(super) mod features;
 pub(super) mod group_configs;
@@ -228,6 +229,8 @@ pub struct Partition {
     /// The replicas that had an intact log when an eligible replica restarted. That replica may run on an
     /// older copy of its data directory, which only they can detect. Empty once enough replicas are in sync.
     pub witnesses: Vec<BrokerId>,
+    /// The leader epochs of which the leader or an eligible replica may lack committed records.
+    pub doubtful: doubtful_epochs::DoubtfulEpochs,
 }
 
 /// A topic that was deleted and that some broker may still hold.

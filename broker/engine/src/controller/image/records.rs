@@ -13,6 +13,7 @@ use quire_protocol::rpc::metadata::metadata_record::Body;
 use quire_protocol::{BrokerId, CollectBTree, LeaderEpoch, PartitionIndex, Timestamp, TopicId};
 
 use super::archive::ArchiveChange;
+use super::doubtful_epochs::DoubtfulEpochs;
 use super::events::Event;
 use super::features::Level;
 use super::logins::LoginRecord;
@@ -679,6 +680,7 @@ impl Partition {
             is_recovering: self.is_recovering,
             suspect_replicas: ids(&self.suspects),
             witness_replicas: ids(&self.witnesses),
+            doubtful_epochs: self.doubtful.to_stored(),
             unclean_leader_epoch: self.unclean_epoch.map(|epoch| epoch.0),
         }
     }
@@ -702,6 +704,7 @@ impl Partition {
             suspects: ids(stored.suspect_replicas),
             unclean_epoch: unclean.map(LeaderEpoch),
             witnesses: ids(stored.witness_replicas),
+            doubtful: DoubtfulEpochs::from_stored(stored.doubtful_epochs),
         }
     }
 }

@@ -15,6 +15,8 @@ use quire_protocol::{BrokerId, CollectBTree, LeaderEpoch, PartitionIndex, TopicI
 
 use super::reassignment;
 use super::successors::LeaderChooser;
+use crate::controller::image::doubtful_epochs::DoubtfulEpochs;
+use crate::controller::image::features::Feature;
 use crate::controller::image::records::Record;
 use crate::controller::image::{Image, Partition, Topic};
 use crate::controller::{Refusal, topics};
@@ -30,11 +32,13 @@ pub(crate) struct ReconcileContext<'a> {
     pub suspect: Option<BrokerId>,
     /// A broker that has just restarted.
     pub restarted: Option<BrokerId>,
+    /// The restarted broker, if it has started after a power loss or from a copy.
+    pub copied: Option<BrokerId>,
 }
 
 impl<'a> ReconcileContext<'a> {
     pub fn new(image: &'a Image, topic: &'a Topic) -> ReconcileContext<'a> {
-        ReconcileContext { image, topic, suspect: None, restarted: None }
+        ReconcileContext { image, topic, suspect: None, restarted: None, copied: None }
     }
 
     pub fn min_in_sync(&self) -> usize {
@@ -76,6 +80,10 @@ pub(crate) fn reconcile_partition(
     eligible.retain(|id| !is_enough && replicas.contains(id));
     suspects.retain(|id| replicas.contains(id) && !in_sync.contains(id));
     prune_witnesses(context, &mut draft);
+    draft.doubtful = match context.image.supports(Feature::DoubtfulEpochs) {
+        true => DoubtfulEpochs::after(before, &draft, context.copied),
+        false => DoubtfulEpochs::default(),
+    };
     if draft == *before {
         return None;
     }

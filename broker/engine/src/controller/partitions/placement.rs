@@ -11,6 +11,7 @@
 use quire_protocol::{BrokerId, LeaderEpoch, PartitionIndex, limits};
 
 use super::balance::{BrokerCounts, BrokerPair, ChainSearch};
+use crate::controller::image::doubtful_epochs::DoubtfulEpochs;
 use crate::controller::image::{Broker, Image, Partition, Topic};
 use crate::{Random, SplitMix64};
 
@@ -183,5 +184,6 @@ pub(crate) fn new_partition(image: &Image, index: PartitionIndex, replicas: Vec<
         suspects: Vec::new(),
         unclean_epoch: None,
         witnesses: Vec::new(),
+        doubtful: DoubtfulEpochs::default(),
     }
 }

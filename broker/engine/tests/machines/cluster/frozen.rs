@@ -1,6 +1,7 @@
 //! A snapshot of the first release is still read.
 
 use quire_engine::controller::image::Broker;
+use quire_engine::controller::image::doubtful_epochs::DoubtfulEpochs;
 
 use super::*;
 
@@ -49,7 +50,7 @@ fn frozen_image() -> Image {
     cluster.request(Request::SetAuthority { sealed: [7; 3].as_slice().into() });
     cluster.request(Request::RevokeCertificate { serial: [8; 4].as_slice().into() });
 
-    // The release that wrote the file stored no feature levels and no origins.
+    // The release that wrote the file stored no feature levels, no origins and no doubtful epochs.
     let cluster = cluster.with_rewritten_log(|mut record| match record {
         Record::LevelRaised { .. } => None,
         Record::BrokerRegistered(broker) => {
@@ -57,6 +58,10 @@ fn frozen_image() -> Image {
         }
         Record::TopicCreated { ref mut origin, .. } => {
             *origin = None;
+            Some(record)
+        }
+        Record::PartitionsChanged { ref mut partitions, .. } => {
+            partitions.iter_mut().for_each(|partition| partition.doubtful = DoubtfulEpochs::default());
             Some(record)
         }
         other => Some(other),

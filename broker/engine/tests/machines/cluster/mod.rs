@@ -4,6 +4,7 @@ mod acls;
 mod archive;
 mod copies;
 mod deleted_topics;
+mod doubtful_epochs;
 mod election;
 mod features;
 mod frozen;

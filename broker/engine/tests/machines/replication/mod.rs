@@ -1,5 +1,6 @@
 //! Leader and follower: the exact actions for given inputs, and invariants of both together.
 
+mod drops;
 mod offers;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -334,6 +335,7 @@ fn initial_follower_state(end: u64, high_watermark: u64, is_counted: bool) -> Fo
         is_counted,
         is_damaged: false,
         discardable_before: LeaderEpoch(0),
+        doubtful: Offset::ZERO..Offset::ZERO,
     }
 }
 
