@@ -11,12 +11,12 @@ use quire_engine::controller::Image;
 use quire_engine::group::description::{GroupDescription, GroupSummary};
 use quire_engine::group::records::{CommittedOffset, Protocol};
 use quire_engine::group::request::{
-    Commit, CommitOutcome, FetchOffsets, Heartbeat, HeartbeatResponse, HoldAction, HoldRequest, OffsetChange,
-    Request, ResetOffsets, Response, TransactionalCommit,
+    Commit, CommitOutcome, FetchOffsets, Heartbeat, HeartbeatResponse, HoldAction, HoldRequest, Request,
+    ResetOffsets, Response,
 };
 use quire_engine::group::{CoordinatorError, Generation, ShareRequest, ShareResponse};
 use quire_protocol::transaction::TransactionErrorKind;
-use quire_protocol::{ErrorCode, OFFSETS_TOPIC, Offset, PartitionIndex, TopicId, TopicPartition, group_name};
+use quire_protocol::{ErrorCode, OFFSETS_TOPIC, PartitionIndex, TopicId, TopicPartition, group_name};
 
 pub(crate) use super::access::GroupAction;
 use quire_shard::error::{RequestError, Result};
@@ -25,21 +25,13 @@ use super::access::{self, Operation, Resource, group_topics};
 use super::audit::{self, PendingChange};
 use super::caller::Caller;
 use super::group_lag::find_starts;
-use super::kept_positions::CoordinatedGroup;
-use super::share;
+use super::{kept_positions, share};
 use crate::coordinator::{CoordinatorLocation, MemberTimeout, OffsetRewind, topic};
 
 /// A group that the caller may use for one action.
 pub(crate) struct AuthorizedGroup<'a> {
     caller: &'a Caller,
     name: &'a str,
-}
-
-/// The offsets of a commit that may be positions in another topic of the same name.
-struct DoubtfulCommit {
-    offsets: Vec<(TopicPartition, Offset)>,
-    /// The group before the commit, if it exists.
-    group: Option<Box<GroupDescription>>,
 }
 
 impl<'a> AuthorizedGroup<'a> {
@@ -72,20 +64,16 @@ impl<'a> AuthorizedGroup<'a> {
     /// [`AuthorizedTopic`](super::authorized::AuthorizedTopic). A fetch of all offsets returns only those of
     /// topics that the caller may describe.
     pub(crate) async fn send_raw(&self, request: Request) -> Result<Response, CoordinatorError> {
-        let doubtful = self.check_kept_positions(&request).await;
-        let Caller { context, principal, .. } = self.caller;
+        let context = &self.caller.context;
         let fetches_all = matches!(
             request,
             Request::FetchOffsets(FetchOffsets { partitions: None, .. })
                 | Request::FetchStableOffsets(FetchOffsets { partitions: None, .. })
         );
         let change = PendingChange::of_group(self.caller, &request);
-        let result = context.features.coordinators.send_raw(principal, self.name, request).await;
+        let result = kept_positions::send_checked(self.caller, self.name, request).await;
         if matches!(result, Err(CoordinatorError::WrongPrincipal { .. })) {
             audit::record_foreign_member(self.caller, self.name);
-        }
-        if let Some(commit) = doubtful {
-            self.report_kept_positions(commit, result.as_ref().err());
         }
         let mut response = change.finish_in_group(result)?;
         if fetches_all
@@ -113,68 +101,6 @@ impl<'a> AuthorizedGroup<'a> {
     pub(crate) fn recent_events(&self) -> (Vec<MemberTimeout>, Vec<OffsetRewind>) {
         let coordinators = &self.caller.context.features.coordinators;
         (coordinators.recent_departures(self.name), coordinators.recent_rewinds(self.name))
-    }
-
-    /// Passes the fetches and commits of Kafka's clients to [`kept_positions`](super::kept_positions).
-    async fn check_kept_positions(&self, request: &Request) -> Option<DoubtfulCommit> {
-        let kept = &self.caller.context.features.kept_positions;
-        let mut offsets = Vec::new();
-        match request {
-            Request::FetchOffsets(fetch) | Request::FetchStableOffsets(fetch) => {
-                let image = self.caller.image();
-                let coordinated = CoordinatedGroup::of(&image, self.name);
-                for id in fetch.partitions.iter().flatten() {
-                    kept.record_use(&image, coordinated, *id);
-                }
-            }
-            Request::Commit(commit) | Request::CommitInTransaction(TransactionalCommit { commit, .. })
-                if commit.may_rewind =>
-            {
-                let image = self.caller.image();
-                let coordinated = CoordinatedGroup::of(&image, self.name);
-                for offset in &commit.offsets {
-                    if offset.change != OffsetChange::Set {
-                        kept.record_use(&image, coordinated, offset.partition);
-                    } else if kept.has_other_topic(&image, coordinated, offset.partition) {
-                        offsets.push((offset.partition, offset.offset));
-                    }
-                }
-            }
-            _ => {}
-        }
-        if offsets.is_empty() {
-            return None;
-        }
-        Some(DoubtfulCommit { offsets, group: Box::pin(self.description()).await.ok() })
-    }
-
-    /// A rejected commit moves nothing, so the member's next commit is checked again. After other errors, the commit may be stored.
-    fn report_kept_positions(&self, commit: DoubtfulCommit, error: Option<&CoordinatorError>) {
-        let is_rejected = matches!(
-            error,
-            Some(
-                CoordinatorError::UnknownMember { .. }
-                    | CoordinatorError::StaleMemberEpoch { .. }
-                    | CoordinatorError::StaleConsumerEpoch { .. }
-                    | CoordinatorError::Rebalancing { .. }
-                    | CoordinatorError::FencedMemberEpoch { .. }
-                    | CoordinatorError::FencedProducer { .. }
-                    | CoordinatorError::WrongPrincipal { .. }
-            )
-        );
-        if is_rejected {
-            return;
-        }
-
-        let kept = &self.caller.context.features.kept_positions;
-        let image = self.caller.image();
-        let coordinated = CoordinatedGroup::of(&image, self.name);
-        for (id, offset) in commit.offsets {
-            kept.record_use(&image, coordinated, id);
-            if let Some(group) = &commit.group {
-                kept.report(&image, group, id, offset);
-            }
-        }
     }
 
     async fn is_share_group(&self) -> Result<bool> {

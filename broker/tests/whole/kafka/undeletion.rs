@@ -5,10 +5,10 @@ use kafka_protocol::messages::{DeleteTopicsRequest, InitProducerIdRequest};
 use quire_protocol::rpc::control::{UndeleteTopicRequest, request, response};
 use uuid::Uuid;
 
-use super::groups::{commit_request, fetch_committed, start_with_coordinator};
+use super::groups::{commit_request, connect_to_coordinator, fetch_committed, start_with_coordinator};
 use super::records::{TOPIC, batch, fetch_request, idempotent_batch, produce_request};
-use super::{Client, metadata_request, start_with_topic, topic_name};
-use crate::support::RawClient;
+use super::{Client, metadata_request, start_in, start_with_topic, topic_name};
+use crate::support::{RawClient, TestBroker};
 
 const UNKNOWN_MEMBER_ID: i16 = 25;
 const UNKNOWN_TOPIC_ID: i16 = 100;
@@ -125,20 +125,48 @@ async fn replacing_all_settings_keeps_a_protection_that_is_not_mentioned() -> Re
     Ok(())
 }
 
+/// Returns the details of the events about skipped records. The metadata must have each of them.
+async fn stored_skips(admin: &RawClient) -> Result<String> {
+    let response::Body::ClusterStatus(status) =
+        admin.rpc(request::Body::ClusterStatus(Default::default())).await?
+    else {
+        anyhow::bail!("the response is no status");
+    };
+    let skips = status.findings.into_iter().filter(|finding| finding.summary.contains("may have skipped"));
+    let skips = skips.inspect(|finding| assert!(finding.event_number.is_some(), "{finding:?} is not stored"));
+    Ok(skips.map(|finding| finding.detail).collect())
+}
+
+#[tokio::test]
+async fn a_kept_position_is_reported_although_the_coordinator_has_restarted() -> Result<()> {
+    let (TestBroker { broker, dir }, mut client) = start_with_coordinator().await?;
+    client.call(7, &commit_request(40)).await?;
+    assert_eq!(delete(&mut client).await?, 0);
+    client.create_topic(TOPIC, &[]).await?;
+    let restart = async |broker: quire_broker::Broker, dir| -> Result<_> {
+        broker.shutdown().await;
+        let started = start_in(dir).await?;
+        let client = connect_to_coordinator(&started).await?;
+        Ok((RawClient::connect(&started.broker).await?, started, client))
+    };
+
+    let (admin, TestBroker { broker, dir }, mut client) = restart(broker, dir).await?;
+    assert_eq!(client.call(7, &commit_request(45)).await?.topics[0].partitions[0].error_code, 0);
+    assert!(stored_skips(&admin).await?.ends_with("reset the group to offset 0 in partition 0"));
+
+    // A position in the new topic causes no further event, which would name offset 3.
+    client.call(7, &commit_request(3)).await?;
+    let (admin, _broker, mut client) = restart(broker, dir).await?;
+    client.call(7, &commit_request(50)).await?;
+    assert!(stored_skips(&admin).await?.ends_with("reset the group to offset 0 in partition 0"));
+    Ok(())
+}
+
 #[tokio::test]
 async fn the_status_names_a_consumer_that_keeps_its_position_in_another_topic_of_the_name() -> Result<()> {
     let (broker, mut client) = start_with_coordinator().await?;
     let admin = RawClient::connect(&broker.broker).await?;
-    let advice = async || -> Result<String> {
-        let response::Body::ClusterStatus(status) =
-            admin.rpc(request::Body::ClusterStatus(Default::default())).await?
-        else {
-            anyhow::bail!("the response is no status");
-        };
-        let skips =
-            status.findings.into_iter().filter(|finding| finding.summary.contains("may have skipped"));
-        Ok(skips.map(|finding| finding.detail).collect())
-    };
+    let advice = async || stored_skips(&admin).await;
     let old = client.topic_metadata(TOPIC).await?.topic_id;
     client.call(7, &commit_request(40)).await?;
 
