@@ -1692,6 +1692,11 @@ pub struct GroupHeartbeatRequest {
     /// start, the delivery limit and the dead-letter topic.
     #[prost(btree_map = "string, string", tag = "16")]
     pub share_settings: ::prost::alloc::collections::BTreeMap<::prost::alloc::string::String, ::prost::alloc::string::String>,
+    /// The coordinator may remove the member this long after the connection of its last heartbeat has closed (milliseconds). In return, a
+    /// member of a consumer group delivers records only for this long after it sent the last request that was answered on that connection.
+    /// 0, or an instance id: the member always has its whole session. A share group uses session_timeout_ms only together with a grace.
+    #[prost(uint32, tag = "17")]
+    pub grace_ms: u32,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct GroupHeartbeatResponse {
@@ -1736,6 +1741,10 @@ pub struct OpenShareSessionRequest {
     pub group: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
     pub member: ::prost::alloc::string::String,
+    /// The leader ends the session if its connection is silent for this long (milliseconds), or for the group's share.session.timeout.ms if
+    /// that is set. An idle member sends empty requests. 0: the session lasts as long as its connection.
+    #[prost(uint32, tag = "3")]
+    pub session_timeout_ms: u32,
 }
 /// The settings of a share group that its members need.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2223,7 +2232,7 @@ pub struct RemovedMember {
     /// How long ago (milliseconds).
     #[prost(uint64, tag = "2")]
     pub ago_ms: u64,
-    /// True: it did not release partitions in time. False: its session timed out.
+    /// True: it did not release partitions in time. False: its session timed out, or its connection closed.
     #[prost(bool, tag = "3")]
     pub kept_partitions: bool,
 }

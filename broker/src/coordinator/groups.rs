@@ -1,6 +1,6 @@
 //! Hosts the group state machine on `__consumer_offsets`.
 
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 use quire_engine::coordination::Now;
@@ -10,8 +10,10 @@ use quire_engine::group::request::{
     Commit, CopyOffsets, HoldAction, HoldRequest, ResetOffsets, TransactionalCommit,
 };
 use quire_engine::group::{EvictedGroup, GroupSettings, Request, ShareRequest};
+use quire_engine::transaction::request::TransactionalProducer;
 use quire_host::clock::SystemClock;
 use quire_protocol::{OFFSETS_TOPIC, limits};
+use tokio::sync::mpsc;
 
 use super::hosted::HostedCoordinator;
 use super::recent::{MemberTimeout, RecentEvents};
@@ -30,6 +32,8 @@ pub(crate) struct GroupContext {
     pub(super) settings: GroupSettings,
     pub(super) clock: SystemClock,
     pub(super) departures: Arc<Mutex<RecentEvents<MemberTimeout>>>,
+    /// Unbounded, because a removed member has one transaction, and the receiver never waits. Set when transactions start.
+    pub(super) abandoned: Arc<OnceLock<mpsc::UnboundedSender<TransactionalProducer>>>,
 }
 
 impl HostedCoordinator for GroupMachine {
@@ -100,6 +104,12 @@ impl HostedCoordinator for GroupMachine {
                 tracing::info!(group = %group.escape_debug(), %member, ?why, "a member was removed from its group");
                 let departure = MemberTimeout { member, why, at: Instant::now() };
                 context.departures.lock().expect("the lock is not poisoned").add(group, departure);
+            }
+            Notice::Abandoned(transaction) => {
+                if let Some(abandoned) = context.abandoned.get() {
+                    // The receiver is gone only during a shutdown.
+                    let _ = abandoned.send(transaction);
+                }
             }
             Notice::Unassigned { group, partitions } => {
                 tracing::warn!(

@@ -23,8 +23,9 @@ use quire_engine::Time;
 use quire_engine::group::coordinator::GroupMachine;
 use quire_engine::group::description::GroupOffsets;
 use quire_engine::group::records::CommittedOffset;
-use quire_engine::group::request::FetchOffsets;
+use quire_engine::group::request::{ConnectionId, FetchOffsets};
 use quire_engine::group::{CoordinatorError, GroupSettings, Groups, Request, Response, UnstableOffset};
+use quire_engine::transaction::request::TransactionalProducer;
 use quire_host::clock::{Clock, SystemClock};
 use quire_host::metadata_log::Metadata;
 use quire_protocol::batch::Marker;
@@ -32,6 +33,7 @@ use quire_protocol::cut::GroupCut;
 use quire_protocol::{BrokerId, ErrorCode, LeaderEpoch, PartitionIndex, TopicPartition, limits};
 use quire_shard::Partitions;
 use quire_shard::error::{RequestError, Result};
+use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use crate::shutdown::Stopping;
@@ -57,7 +59,7 @@ impl Coordinators {
         partitions: Partitions,
         stopping: Stopping,
     ) -> Coordinators {
-        let context = GroupContext { settings, clock: clock.clone(), departures: Arc::default() };
+        let context = GroupContext { settings, clock: clock.clone(), ..GroupContext::default() };
         let groups = Runners::new(metadata, broker, context);
         threads::spawn_task("coordinators", groups.clone().supervise(clock, partitions, stopping));
         Coordinators { groups, rewinds: Arc::default() }
@@ -127,6 +129,11 @@ impl Coordinators {
         (responses, unavailable)
     }
 
+    /// Starts the grace of a closed connection's members. A coordinator that misses the report waits for their sessions.
+    pub(crate) async fn report_disconnected(&self, principal: &str, connection: ConnectionId) {
+        self.send_to_all(principal, &Request::Disconnected(connection)).await;
+    }
+
     /// Ends a transaction in a group that this broker coordinates, and waits until that is committed. It can always be repeated.
     pub(crate) async fn write_group_marker(&self, group: &str, marker: Marker) -> Result<()> {
         // No user has an empty name, so markers do not wait behind a user's share of the queue.
@@ -141,6 +148,13 @@ impl Coordinators {
     /// Returns the time on the group coordinators' monotonic clock.
     pub(crate) fn steady_time(&self) -> Time {
         self.groups.context.clock.now().time
+    }
+
+    /// Returns the transactions of the members that the coordinators remove as dead from now on. It can be called once.
+    pub(crate) fn abandoned_transactions(&self) -> mpsc::UnboundedReceiver<TransactionalProducer> {
+        let (sender, receiver) = mpsc::unbounded_channel();
+        self.groups.context.abandoned.set(sender).expect("transactions start once");
+        receiver
     }
 
     /// Returns the members of a group that timed out recently, oldest first.

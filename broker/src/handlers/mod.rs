@@ -33,6 +33,7 @@ mod key_hashes;
 pub(crate) mod keys;
 mod leadership;
 pub(crate) mod login;
+pub(crate) mod member_connection;
 mod mirror_selections;
 pub(crate) mod mirrors;
 pub(crate) mod offsets;

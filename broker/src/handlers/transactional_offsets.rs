@@ -73,13 +73,13 @@ impl<'a> AuthorizedCommit<'a> {
         if !coordinators.is_group_coordinator(&commit.group) {
             return Err(CommitError::Group(CoordinatorError::NotCoordinator));
         }
-        let producer = self.sender.producer;
+        let TransactionalProducer { transactional_id, producer } = self.sender.clone();
         let enlisted_after = coordinators.steady_time();
         let participants = vec![Participant::Group(Arc::clone(&commit.group))];
         let number = transactions::enlist(self.caller, self.sender, participants, enlistment)
             .await
             .map_err(CommitError::Transaction)?;
-        let request = TransactionalCommit { commit, producer, number, enlisted_after };
+        let request = TransactionalCommit { commit, transactional_id, producer, number, enlisted_after };
         match self.group.send_raw(Request::CommitInTransaction(request)).await.map_err(CommitError::Group)? {
             Response::Commit(outcomes) => Ok(outcomes),
             _ => Err(CommitError::Transaction(groups::unexpected_response())),

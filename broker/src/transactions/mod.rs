@@ -1,5 +1,6 @@
 //! Hosts the transaction state machine on `__transaction_state`, writes its markers, and finds hanging transactions.
 
+mod abandoned;
 pub(crate) mod copied;
 pub(crate) mod hanging;
 mod hold;
@@ -87,6 +88,7 @@ impl Transactions {
         let context =
             Arc::new(TransactionContext { markers, commits, aborts, timeouts, eviction_log, timeout_log });
         let runners = Runners::new(Arc::new(cluster.metadata.clone()), cluster.broker, context);
+        let abandoned = groups.abandoned_transactions();
         let local = MarkerWriter { partitions: partitions.clone(), groups, clock: clock.clone() };
         threads::spawn_task("transactions", runners.clone().supervise(clock, partitions, stopping.clone()));
         let (peers, (hanging, abort_log, sync_refusal_log)) = (cluster.peers.clone(), Default::default());
@@ -95,6 +97,8 @@ impl Transactions {
         cluster.peers.register(request_kind!(Markers), started.clone(), peer::write_markers);
         cluster.peers.register(request_kind!(Enlist), started.clone(), peer::enlist);
         cluster.peers.register(request_kind!(Participants), started.clone(), participants::respond);
+        cluster.peers.register(request_kind!(Abandon), started.clone(), abandoned::respond);
+        spawn(started.clone().abort_abandoned(abandoned, stopping.clone()));
         spawn(started.clone().monitor_hanging(cluster.clone(), stopping));
         started
     }

@@ -116,7 +116,7 @@ pub(super) async fn enlist(own: Arc<Transactions>, _: BrokerId, request: EnlistR
     response::Body::Enlist(encode_enlisted(result))
 }
 
-fn malformed() -> response::Body {
+pub(super) fn malformed() -> response::Body {
     failure(ErrorCode::InvalidRequest, "a field of the request is out of range")
 }
 
@@ -173,7 +173,7 @@ fn decode_marker(marker: peer::Marker) -> Option<(Marker, Participant)> {
     Some((Marker { producer, number, outcome }, decode_participant(marker.participant?)?))
 }
 
-fn decode_producer(id: u64, epoch: u32) -> Option<ProducerIdentity> {
+pub(super) fn decode_producer(id: u64, epoch: u32) -> Option<ProducerIdentity> {
     let epoch = ProducerEpoch(epoch.try_into().ok()?);
     (i64::try_from(id).is_ok() && epoch <= ProducerEpoch::MAX)
         .then_some(ProducerIdentity { id: ProducerId(id), epoch })

@@ -161,7 +161,7 @@ pub struct RemovedMember {
     pub id: String,
     /// How long ago the member was removed.
     pub ago: Duration,
-    /// Whether it did not give up partitions in time. Otherwise no heartbeat arrived for its whole session.
+    /// Whether it did not give up partitions in time. Otherwise its heartbeats stopped: its connection closed, or its session ended.
     pub kept_partitions: bool,
 }
 

@@ -28,6 +28,11 @@ pub(super) struct ProgramConnections {
 }
 
 impl Lender {
+    /// Returns whether the borrowing links are those of the heartbeat thread.
+    pub(super) fn lends_to_heartbeats(&self) -> bool {
+        matches!(self, Lender::Program(_))
+    }
+
     /// Returns a connection to the broker that has refused `link`, or else fails with `refusal`.
     pub(super) async fn borrow(&self, link: &BrokerLink, refusal: Error) -> Result<Arc<Connection>, Error> {
         match self {

@@ -12,7 +12,9 @@ use crate::config::Transport;
 use crate::error::Error;
 
 /// The head start of each transport. A firewall that drops one of them delays a connection by this much.
-const FALLBACK_DELAY: Duration = Duration::from_millis(100);
+pub(super) const HEAD_START: Duration = Duration::from_millis(100);
+/// Heartbeats take TCP also on a distant or busy machine, because the kernel closes only the TCP connections of a killed program.
+pub(super) const HEARTBEAT_HEAD_START: Duration = Duration::from_millis(500);
 /// How long another transport may still succeed after a server has rejected one. Another program may own the TCP port, but more
 /// often the broker would reject both.
 const WAIT_AFTER_REJECTION_MAX: Duration = Duration::from_secs(1);
@@ -23,6 +25,7 @@ const WAIT_AFTER_REJECTION_MAX: Duration = Duration::from_secs(1);
 /// A server's rejection, if there is one. Otherwise `address` is unreachable, and the error has the cause for each transport.
 pub(super) async fn first_connection<T, F: Future<Output = Result<T, Error>>>(
     transports: &[Transport],
+    head_start: Duration,
     connect: impl Fn(Transport) -> F,
     address: &str,
     time_max: Duration,
@@ -38,7 +41,7 @@ pub(super) async fn first_connection<T, F: Future<Output = Result<T, Error>>>(
         let wait = match waiting.len() {
             0 if errors.iter().flatten().any(is_rejection) => WAIT_AFTER_REJECTION_MAX,
             0 => Duration::MAX,
-            _ => FALLBACK_DELAY.min(time_max / 2),
+            _ => head_start.min(time_max / 2),
         };
         match timeout(wait.min(time_max.saturating_sub(started.elapsed())), running.next()).await {
             Ok(Some((_, Ok(connection)))) => return Ok(connection),
@@ -105,7 +108,7 @@ mod tests {
             }
         };
         let started = Instant::now();
-        let outcome = first_connection(transports, connect, "a:1", Duration::from_secs(5)).await;
+        let outcome = first_connection(transports, HEAD_START, connect, "a:1", Duration::from_secs(5)).await;
         (started.elapsed().as_millis(), outcome)
     }
 

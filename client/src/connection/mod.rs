@@ -39,6 +39,9 @@ use throttle::{HeldUntil, InFlightLimit};
 /// How long a new client looks for another broker if the first one has lost the controller.
 const HEALTHY_BROKER_SEARCH_TIME: Duration = Duration::from_millis(500);
 
+/// The longest pause before the heartbeat thread connects again, because a member that has lost its connection has only its grace.
+const HEARTBEAT_RECONNECT_PAUSE_MAX: Duration = Duration::from_millis(200);
+
 /// An established connection whose hello exchange is done.
 #[derive(Debug)]
 pub(crate) struct Connection {
@@ -69,6 +72,12 @@ impl Connection {
                 Err(_) => Err(Error::TimedOut { address: self.address.to_string(), what, after }),
             }
         })
+    }
+
+    /// Checks that the broker still serves this connection. A hello needs no permission, and waits for no disk.
+    pub(crate) async fn ping(&self) -> Result<(), Error> {
+        let hello = control::HelloRequest { renews_certificate: false, ..renewal::hello(&self.config) };
+        self.rpc("hello", request::Body::Hello(hello)).await.map(drop)
     }
 
     /// Acquires a permit for a consume stream.
@@ -158,7 +167,11 @@ impl BrokerLink {
         config: Arc<ClientConfig>,
         lender: Arc<Lender>,
     ) -> BrokerLink {
-        let retry = Retry::new(config.backoff, Jitter::from_entropy());
+        let mut backoff = config.backoff;
+        if lender.lends_to_heartbeats() {
+            backoff.longest = backoff.longest.min(HEARTBEAT_RECONNECT_PAUSE_MAX);
+        }
+        let retry = Retry::new(backoff, Jitter::from_entropy());
         let circuit = tokio::sync::Mutex::new(CircuitBreaker { retry, last_failure: None });
         BrokerLink { address, connector, config, current: Mutex::new(None), circuit, lender }
     }
@@ -247,7 +260,14 @@ impl BrokerLink {
             async move { connected.await.map_err(|error| connect_error(address, error)) }
         };
         let login = self.connector.profile().login().cloned();
-        let wire = fallback::first_connection(self.connector.transports(), connect, &address, after).await?;
+        let head_start = if self.lender.lends_to_heartbeats() {
+            fallback::HEARTBEAT_HEAD_START
+        } else {
+            fallback::HEAD_START
+        };
+        let wire =
+            fallback::first_connection(self.connector.transports(), head_start, connect, &address, after)
+                .await?;
         // The broker verifies the client certificate after the client's handshake, so it rejects here.
         let hello = timeout(after.saturating_sub(started.elapsed()), async {
             if let Some(login) = login {

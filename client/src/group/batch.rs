@@ -123,7 +123,7 @@ impl GroupConsumer {
     fn poll_batch_end(&mut self, context: &mut Context<'_>, records_max: usize) -> Poll<()> {
         self.begin_request(Instant::now());
         while let Poll::Ready(event) = self.poll_event(context) {
-            if !matches!(event, Event::SessionDeadline(_) | Event::Take(..)) {
+            if !matches!(event, Event::SessionDeadline(_) | Event::Lapse | Event::Take(..)) {
                 self.deferred_event = Some(event);
                 return Poll::Ready(());
             }

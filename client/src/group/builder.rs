@@ -192,7 +192,7 @@ impl GroupConsumerBuilder {
                 instance_id: String::new(),
                 rack: String::new(),
                 client_name: format!("quire-client/{}", env!("CARGO_PKG_VERSION")),
-                session_timeout: Duration::from_secs(45),
+                session_timeout: None,
                 rebalance_timeout: Duration::from_secs(60),
                 reads_max,
             },
@@ -335,11 +335,15 @@ impl GroupConsumerBuilder {
         self
     }
 
-    /// After so long without a heartbeat, the coordinator removes the member and assigns its partitions to others. Default 45 s, at
-    /// most half an hour.
+    /// After so long without a heartbeat, the coordinator removes the member and assigns its partitions to others. Default 8 s, or 45 s
+    /// with an instance id; at most half an hour.
+    ///
+    /// A member without an instance id is removed sooner if its connection closes, as after a crash: after a *grace* of a quarter of
+    /// the session, but at least 2 s. A member that cannot reach its coordinator delivers no records after that grace, and continues
+    /// where it was if it is still a member. It gives its partitions up after the timeout that is set here, or else after 45 s.
     #[must_use]
     pub fn session_timeout(mut self, timeout: Duration) -> GroupConsumerBuilder {
-        self.settings.session_timeout = timeout;
+        self.settings.session_timeout = Some(timeout);
         self
     }
 
@@ -540,7 +544,6 @@ impl GroupConsumerBuilder {
         }
 
         let settings = Settings {
-            session_timeout: settings.session_timeout.min(limits::GROUP_SESSION_MAX),
             rebalance_timeout: settings.rebalance_timeout.min(limits::GROUP_REBALANCE_MAX),
             ..settings
         };
@@ -656,8 +659,8 @@ impl GroupConsumerBuilder {
         if self.range.is_some() && self.start_offsets.is_some() {
             return invalid("a range continues at the group's offsets; remove start_offsets, or until");
         }
-        let times = [settings.session_timeout, settings.rebalance_timeout, options.poll_interval];
-        if times.iter().any(Duration::is_zero) || commit_interval.is_zero() {
+        let times = [settings.rebalance_timeout, options.poll_interval];
+        if times.iter().chain(&settings.session_timeout).any(Duration::is_zero) || commit_interval.is_zero() {
             return invalid("the timeouts and intervals of a consumer must be longer than 0");
         }
         Ok(())

@@ -1,6 +1,6 @@
 //! Finds the coordinator of a group or a transactional id, caches it, and retries requests to it.
 
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use quire_protocol::acl::Operation;
@@ -11,6 +11,7 @@ use quire_protocol::{BrokerId, ErrorCode};
 use tokio::time::sleep_until;
 
 use crate::client::Client;
+use crate::connection::Connection;
 use crate::deadline::Deadline;
 use crate::error::Error;
 use crate::retry::{Jitter, Retry};
@@ -67,7 +68,7 @@ impl Coordinator {
         what: &'static str,
         body: request::Body,
     ) -> Result<response::Body, Error> {
-        self.send_once(what, body, self.kind != CoordinatorKind::Group).await
+        self.send_once(what, body, self.kind != CoordinatorKind::Group, |_| {}).await
     }
 
     /// Like [`Coordinator::send`], but gives up once the broker is fenced: a killed broker sends no error, and an open transaction
@@ -77,7 +78,16 @@ impl Coordinator {
         what: &'static str,
         body: request::Body,
     ) -> Result<response::Body, Error> {
-        self.send_once(what, body, true).await
+        self.send_once(what, body, true, |_| {}).await
+    }
+
+    /// Like [`Coordinator::send_unless_fenced`], and calls `on_connected` before the heartbeat is written.
+    pub(crate) async fn send_heartbeat(
+        &self,
+        body: request::Body,
+        on_connected: impl FnOnce(&Arc<Connection>),
+    ) -> Result<response::Body, Error> {
+        self.send_once("group heartbeat", body, true, on_connected).await
     }
 
     /// Like [`Coordinator::send`], but gives up at the deadline.
@@ -99,6 +109,7 @@ impl Coordinator {
         what: &'static str,
         body: request::Body,
         ends_if_fenced: bool,
+        on_connected: impl FnOnce(&Arc<Connection>),
     ) -> Result<response::Body, Error> {
         let known = *lock(&self.known);
         let broker = match known {
@@ -110,6 +121,7 @@ impl Coordinator {
         let sending = async {
             let connection = metadata.try_broker(broker).await?;
             let connection = connection.ok_or_else(|| lost("it was removed from the cluster"))?;
+            on_connected(&connection);
             connection.rpc(what, body).await
         };
         let response = tokio::select! {

@@ -46,8 +46,8 @@ impl GroupConsumer {
         stored.poll_event(context)
     }
 
-    /// Returns whether other members may have this one's partitions. The background task may not have run since the session's
-    /// deadline, so no record is delivered until it extends the session or reports the loss.
+    /// Returns whether other members may have this one's partitions. No record is delivered until the background task
+    /// extends the lease or reports the loss.
     pub(super) fn may_be_fenced(&self, now: Instant) -> bool {
         self.failure.is_none() && self.session_deadline.is_some_and(|deadline| deadline <= now)
     }
@@ -68,6 +68,8 @@ impl GroupConsumer {
                 ids.iter().for_each(|id| self.forget_unfinished(*id));
             }
             Event::SessionDeadline(deadline) => self.session_deadline = deadline,
+            // The lease has ended before, so no record is delivered.
+            Event::Lapse => {}
             Event::Fail(error) => self.failure = Some(error),
         }
     }

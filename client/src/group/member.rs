@@ -27,6 +27,8 @@ pub(crate) enum MemberEvent {
     Lost(BTreeSet<TopicPartition>),
     /// The result of [`Member::may_be_fenced`] may have changed.
     SessionChanged,
+    /// The session has ended unconfirmed. The member waits for the coordinator, unless the caller calls [`Member::give_up`].
+    SessionLapsed,
     /// The membership has ended.
     Failed(Error),
 }
@@ -75,6 +77,7 @@ impl Member {
                 MemberEvent::Lost(ids.clone())
             }
             Event::SessionDeadline(_) => MemberEvent::SessionChanged,
+            Event::Lapse => MemberEvent::SessionLapsed,
             Event::Fail(error) => MemberEvent::Failed(error.clone()),
         };
         consumer.on_event(event);
@@ -84,6 +87,11 @@ impl Member {
     /// Returns whether other members may have this one's partitions. An event follows.
     pub(crate) fn may_be_fenced(&self, now: Instant) -> bool {
         self.consumer.may_be_fenced(now)
+    }
+
+    /// Loses all partitions after [`MemberEvent::SessionLapsed`], unless the member has a session again. An event follows.
+    pub(crate) fn give_up(&mut self) {
+        self.consumer.send_command(Command::GiveUp);
     }
 
     /// Returns whether the commit interval has passed, and wakes the caller when it passes again.

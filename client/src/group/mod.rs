@@ -16,6 +16,7 @@ mod commits;
 pub(crate) mod coordinator;
 mod drain;
 mod events;
+pub(crate) mod heartbeats;
 mod held;
 mod member;
 pub(crate) mod membership;
@@ -49,6 +50,7 @@ use quire_protocol::{CollectBTree, Offset, PartitionIndex, TopicPartition};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Sleep;
 
+use crate::background::finish_before_exit;
 use crate::consumer::{AssignedPartitions, ConsumeError, ConsumedRecord, ReadPosition};
 use crate::cooperation::TimeSlice;
 use crate::error::Error;
@@ -148,7 +150,7 @@ pub struct GroupLag {
 /// # Synchronous work
 /// Heartbeats run on a thread of their own, so a record may block the runtime for up to the poll interval. During a rebalance the limit
 /// is the rebalance timeout. The consumer yields to the runtime every few milliseconds, so a loop need not await anything else. A member
-/// whose session has expired delivers nothing until it has rejoined.
+/// that has lost contact with its coordinator delivers nothing meanwhile: see [`GroupConsumerBuilder::session_timeout`].
 ///
 /// # Errors
 /// A partition that cannot be read returns an error; the others continue. A partition without a leader returns one after each retry
@@ -166,7 +168,7 @@ pub struct GroupConsumer {
     events: mpsc::UnboundedReceiver<Event>,
     /// Sends commands to the group's background task; `None` once the consumer has left the group.
     commands: Option<mpsc::UnboundedSender<Command>>,
-    /// When the member is fenced unless the session is extended; `None` without a session.
+    /// When the member stops delivering, unless its lease is extended; `None` without a session.
     session_deadline: Option<Instant>,
     session: Arc<LatestSession>,
     /// The event that ended the last batch. The next request handles it.
@@ -692,11 +694,14 @@ impl GroupConsumer {
 }
 
 impl Drop for GroupConsumer {
-    /// Leaves the group in the background, as long as the process keeps running.
+    /// Leaves the group in the background. A runtime that shuts down meanwhile, as at the end of `main`, waits up to a second for that.
     fn drop(&mut self) {
         let offsets = self.take_auto_commit();
-        let (reply, _) = oneshot::channel();
-        self.send_command(Command::Leave(offsets, reply));
+        if self.commands.is_some() {
+            let (reply, left) = oneshot::channel();
+            self.send_command(Command::Leave(offsets, reply));
+            finish_before_exit(left);
+        }
     }
 }
 

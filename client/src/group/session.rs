@@ -12,7 +12,7 @@ use super::membership::Incarnation;
 pub(super) struct LatestSession(Mutex<(Incarnation, Option<Instant>)>);
 
 impl LatestSession {
-    /// `deadline` is when the member must consider itself fenced.
+    /// `deadline` is the end of the member's lease.
     pub(super) fn publish(&self, incarnation: Incarnation, deadline: Option<Instant>) {
         *lock(&self.0) = (incarnation, deadline);
     }

@@ -34,6 +34,8 @@ pub(super) struct Driver {
     /// Partitions that have received records or have gained room since they were last read.
     readable: BTreeSet<TopicPartition>,
     jobs: Tasks<Job, JobEnd>,
+    /// Whether the member's session has ended, and the member waits for its coordinator.
+    has_lapsed: bool,
     dead_letter_writes: Tasks<Box<DeadRecord>, Result<(), SendError>>,
     timer: Pin<Box<Sleep>>,
     idle_checks: Interval,
@@ -72,6 +74,7 @@ impl Driver {
             assignments: BTreeMap::new(),
             readable: BTreeSet::new(),
             jobs: Tasks::new(),
+            has_lapsed: false,
             dead_letter_writes: Tasks::new(),
             timer: Box::pin(tokio::time::sleep_until(tokio::time::Instant::now())),
             idle_checks,
@@ -108,8 +111,14 @@ impl Driver {
             now = Instant::now();
         }
         if self.member.may_be_fenced(now) {
+            // A handler must not run beside the partition's next owner, and a shutdown must not wait for the end of an outage.
+            if self.has_lapsed && (self.is_stopping || self.jobs.has_running()) {
+                self.has_lapsed = false;
+                self.member.give_up();
+            }
             return Poll::Pending;
         }
+        self.has_lapsed = false;
 
         while let Some((job, end)) = self.jobs.try_join_next() {
             self.on_job_end(now, job, end);
@@ -212,6 +221,7 @@ impl Driver {
                 );
             }
             MemberEvent::SessionChanged => {}
+            MemberEvent::SessionLapsed => self.has_lapsed = true,
             MemberEvent::Failed(error) => self.stop_with_error(now, ConsumeError::from(error).into()),
         }
     }
@@ -428,6 +438,10 @@ impl<W, T: Send + 'static> Tasks<W, T> {
     fn spawn(&mut self, assignment: AssignmentId, work: W, future: BoxFuture<'static, T>) {
         let task = self.running.spawn(future);
         self.work.insert(task.id(), (assignment, task, work));
+    }
+
+    fn has_running(&self) -> bool {
+        self.work.values().any(|(_, task, _)| !task.is_finished())
     }
 
     fn cancel(&self, assignment: AssignmentId) {

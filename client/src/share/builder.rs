@@ -7,7 +7,7 @@ use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-use crate::background::watch_runtime;
+use crate::background::watch_runtime_and_finish;
 use crate::client::Client;
 use crate::clock::bounded;
 use crate::consumer::ConsumeError;
@@ -238,7 +238,9 @@ impl ShareGroupBuilder {
     fn start_driver(self, job_factory: JobFactory) -> Result<(WorkerPool, oneshot::Receiver<()>), PoolError> {
         self.check_settings()?;
         let background = self.client.background().map_err(ConsumeError::from)?;
-        let workers = Workers { job_factory, runtime: Handle::current(), runtime_ended: watch_runtime() };
+        let (in_group, has_left) = oneshot::channel();
+        let runtime_ended = watch_runtime_and_finish(has_left);
+        let workers = Workers { job_factory, runtime: Handle::current(), runtime_ended };
         let scheduler = Scheduler::new(Instant::now(), self.limits, Jitter::from_entropy());
         let handle = PoolHandle::new();
         let (joined, has_joined) = oneshot::channel();
@@ -256,6 +258,7 @@ impl ShareGroupBuilder {
                 membership,
                 FirstJoin { stated: self.stated, joined },
                 of_driver.clone(),
+                in_group,
             );
             missing_topics.warn_during(Driver::new(client, member, scheduler, workers, of_driver).run()).await
         });

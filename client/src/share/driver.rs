@@ -23,7 +23,7 @@ use crate::client::Client;
 use crate::connection::broker_error;
 use crate::consumer::ConsumeError;
 use crate::error::Error;
-use crate::group::membership::Partitions;
+use crate::group::membership::{Partitions, SESSION_DEFAULT};
 use crate::pool::{JobEnd, JobFactory, JobRecords, NextStep, PoolError, PoolHandle, PoolStats};
 use crate::slow_warning::WARNING_INTERVAL;
 use crate::warning_limit::WarningLimit;
@@ -421,6 +421,7 @@ impl Driver {
                 let open = OpenShareSessionRequest {
                     group: self.member.group.clone(),
                     member: self.member.id.clone(),
+                    session_timeout_ms: SESSION_DEFAULT.as_millis() as u32,
                 };
                 self.links
                     .insert(broker, (Link::open(self.client.clone(), broker, open), Decoder::default()));

@@ -1,6 +1,7 @@
 //! The stream of a member's session at one partition leader.
 
 use std::convert::Infallible;
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use quire_protocol::rpc::control::{
@@ -12,6 +13,7 @@ use quire_protocol::{BrokerId, limits};
 use quire_transport::{RecvStream, SendStream};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
+use tokio::time::timeout;
 
 use crate::client::Client;
 use crate::connection::{Connection, encode_request};
@@ -19,6 +21,10 @@ use crate::error::Error;
 
 /// The most bytes of batches that may follow one response: a broker's limit, and a batch that exceeds it.
 const FETCHED_BYTES_MAX: usize = limits::KAFKA_FETCH_BYTES_MAX + limits::BATCH_BYTES_MAX;
+
+/// A member with nothing to send sends an empty request this often, because a leader ends a silent session. A group's session timeout
+/// can be as short as 1 s, and an idle fetch waits 500 ms.
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_millis(600);
 
 pub(super) enum LinkEvent {
     Opened(ShareSettings),
@@ -83,7 +89,9 @@ async fn write_requests(
     mut requests: mpsc::UnboundedReceiver<ShareSessionRequest>,
 ) -> Result<Infallible, Error> {
     while send.write_all(&bytes).await.is_ok()
-        && let Some(request) = requests.recv().await
+        && let Some(request) = timeout(KEEP_ALIVE_INTERVAL, requests.recv())
+            .await
+            .unwrap_or(Some(ShareSessionRequest::default()))
     {
         bytes = encode_request(&[], request::Body::ShareSession(request))?;
     }

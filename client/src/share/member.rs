@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use futures_util::future::OptionFuture;
-use quire_protocol::rpc::control::{GroupHeartbeatRequest, GroupHeartbeatResponse, request, response};
+use quire_protocol::rpc::control::{GroupHeartbeatResponse, request};
 use quire_protocol::{CollectBTree, ErrorCode};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
@@ -17,7 +17,8 @@ use tokio::time::{sleep_until, timeout};
 use crate::client::Client;
 use crate::error::Error;
 use crate::group::LEAVE_TIMEOUT;
-use crate::group::coordinator::{Coordinator, wrong_response_error};
+use crate::group::coordinator::Coordinator;
+use crate::group::heartbeats::HeartbeatSender;
 use crate::group::membership::{Action, Input, Membership, Partitions};
 use crate::pool::PoolHandle;
 use crate::slow_warning::WARNING_INTERVAL;
@@ -47,7 +48,7 @@ struct MemberTask {
     membership: Membership,
     assigned: Partitions,
     assignments: mpsc::UnboundedSender<Result<Partitions, Error>>,
-    heartbeat: Option<JoinHandle<Result<GroupHeartbeatResponse, Error>>>,
+    heartbeats: HeartbeatSender,
     handle: PoolHandle,
     /// Since when the heartbeats have been failing.
     failing_since: Option<Instant>,
@@ -55,28 +56,31 @@ struct MemberTask {
 }
 
 impl Member {
+    /// `in_group` is dropped when the member has left.
     pub(super) fn start(
         client: &Client,
         group: String,
         membership: Membership,
         first_join: FirstJoin,
         handle: PoolHandle,
+        in_group: oneshot::Sender<()>,
     ) -> Member {
         let id = membership.member().to_owned();
         let (sender, assignments) = mpsc::unbounded_channel();
         let (leave, left) = oneshot::channel();
+        let coordinator = Arc::new(Coordinator::new(client.clone(), group.clone()));
         let task = MemberTask {
             first_join: Some(first_join),
-            coordinator: Arc::new(Coordinator::new(client.clone(), group.clone())),
+            heartbeats: HeartbeatSender::new(Arc::clone(&coordinator), request::Body::ShareHeartbeat),
+            coordinator,
             membership,
             assigned: Partitions::new(),
             assignments: sender,
-            heartbeat: None,
             handle,
             failing_since: None,
             warnings: WarningLimit::default(),
         };
-        Member { group, id, assignments, leave: Some(leave), task: tokio::spawn(task.run(left)) }
+        Member { group, id, assignments, leave: Some(leave), task: tokio::spawn(task.run(left, in_group)) }
     }
 
     /// Starts to leave the group, so that other members get the partitions while this one finishes its records.
@@ -91,15 +95,19 @@ impl Member {
 }
 
 impl MemberTask {
-    async fn run(mut self, mut left: oneshot::Receiver<()>) -> Result<(), Error> {
+    async fn run(
+        mut self,
+        mut left: oneshot::Receiver<()>,
+        _in_group: oneshot::Sender<()>,
+    ) -> Result<(), Error> {
         self.handle_input(Input::TimePassed);
         loop {
             let deadline = OptionFuture::from(self.membership.deadline().map(|at| sleep_until(at.into())));
             tokio::select! {
-                Some(joined) = OptionFuture::from(self.heartbeat.as_mut()) => {
-                    self.heartbeat = None;
-                    self.on_response(joined.expect("a heartbeat is never cancelled"));
-                }
+                input = self.heartbeats.next_input() => match input {
+                    Input::Response(response) => self.on_response(response),
+                    input => self.handle_input(input),
+                },
                 Some(()) = deadline => self.handle_input(Input::TimePassed),
                 _ = &mut left => break,
             }
@@ -152,8 +160,10 @@ impl MemberTask {
             Action::Heartbeat(mut request) => {
                 request.share_settings =
                     self.first_join.as_ref().map(|first| first.stated.clone()).unwrap_or_default();
-                self.heartbeat = Some(tokio::spawn(send_heartbeat(Arc::clone(&self.coordinator), *request)));
+                self.heartbeats.send(*request);
             }
+            // The member needs no lease, because its locks protect its records.
+            Action::Ping | Action::Lapse => {}
             Action::Take(incarnation, partitions) => {
                 let taken = partitions.keys().copied().collect_set();
                 self.assigned.extend(partitions);
@@ -174,9 +184,7 @@ impl MemberTask {
 
     async fn leave(&mut self) -> Result<(), Error> {
         // A join in flight must not arrive after the leaving.
-        if let Some(heartbeat) = self.heartbeat.take() {
-            let _ = timeout(LEAVE_TIMEOUT / 2, heartbeat).await;
-        }
+        let _ = timeout(LEAVE_TIMEOUT / 2, self.heartbeats.next_response()).await;
         let Some(request) = self.membership.leave_request() else { return Ok(()) };
 
         let body = request::Body::ShareHeartbeat(request);
@@ -184,16 +192,5 @@ impl MemberTask {
             Err(error) if error.code() != Some(ErrorCode::UnknownMember) => Err(error),
             _ => Ok(()),
         }
-    }
-}
-
-async fn send_heartbeat(
-    coordinator: Arc<Coordinator>,
-    request: GroupHeartbeatRequest,
-) -> Result<GroupHeartbeatResponse, Error> {
-    let what = "share group heartbeat";
-    match coordinator.send_unless_fenced(what, request::Body::ShareHeartbeat(request)).await? {
-        response::Body::ShareHeartbeat(response) => Ok(response),
-        _ => Err(wrong_response_error(what)),
     }
 }

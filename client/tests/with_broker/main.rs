@@ -35,6 +35,7 @@ mod situations;
 mod stored_offsets;
 mod subscribing;
 mod support;
+mod takeover;
 mod throttling;
 mod transactions;
 mod transforming;

@@ -11,6 +11,9 @@ use rustls::pki_types::CertificateDer;
 use crate::stream::{RecvStream, SendStream};
 use crate::tcp;
 
+/// A silence is measured in this many steps, and is noticed at most one step late.
+const SILENCE_STEPS: u32 = 16;
+
 /// A handle to a connection. The connection closes when its last handle and its last stream are dropped.
 #[derive(Debug, Clone)]
 pub enum Connection {
@@ -105,16 +108,27 @@ impl Connection {
     }
 
     /// Returns once the peer has shown no sign of life for a whole `interval` after this call.
+    ///
+    /// It counts silent steps, so a stall of this process, during which nothing is read, counts as one step only.
     pub async fn wait_for_silence(&self, interval: Duration) {
-        let quic = match self {
-            Connection::Quic(quic) => quic,
-            Connection::Tcp(tcp) => return tcp.wait_for_silence(interval).await,
-        };
-        loop {
-            let received = quic.stats().udp_rx.datagrams;
-            tokio::time::sleep(interval).await;
-            if quic.stats().udp_rx.datagrams == received {
-                return;
+        let mut silent_steps = 0;
+        while silent_steps < SILENCE_STEPS {
+            let is_silent = self.is_silent_for(interval / SILENCE_STEPS).await;
+            silent_steps = if is_silent { silent_steps + 1 } else { 0 };
+        }
+    }
+
+    async fn is_silent_for(&self, duration: Duration) -> bool {
+        match self {
+            Connection::Quic(quic) => {
+                let received = quic.stats().udp_rx.datagrams;
+                tokio::time::sleep(duration).await;
+                quic.stats().udp_rx.datagrams == received
+            }
+            Connection::Tcp(tcp) => {
+                let active_at = tcp.active_at();
+                tokio::time::sleep(duration).await;
+                tcp.active_at() == active_at
             }
         }
     }

@@ -60,7 +60,6 @@ pub(super) async fn consume(
         .topics([&args.topic])
         .from(range.from)
         .isolation_level(args.isolation())
-        .session_timeout(args.session_timeout)
         .client_name("quire consume")
         // A record counts as processed only once it is written.
         .commit_manually()
@@ -71,6 +70,9 @@ pub(super) async fn consume(
             let verb = if lost { "lost" } else { "gave up" };
             output::note(&format!("{verb} {}", format_partitions(partitions)));
         });
+    if let Some(timeout) = args.session_timeout {
+        builder = builder.session_timeout(timeout);
+    }
     if let Some(instance_id) = &args.instance_id {
         builder = builder.instance_id(instance_id);
     }

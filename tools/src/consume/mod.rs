@@ -111,12 +111,13 @@ pub struct ConsumeArgs {
     /// session from before is over
     #[arg(long, value_name = "NAME", requires = "group", conflicts_with_all = NOT_WITH_GROUP)]
     instance_id: Option<String>,
-    /// With --group: after this time without a heartbeat the member is removed and others take over, e.g. 10s
+    /// With --group: after this time without a heartbeat the member is removed and others take over; after a crash,
+    /// a quarter of it. Default 8s, or 45s with --instance-id
     #[arg(
         long, value_name = "TIME", requires = "group", conflicts_with_all = NOT_WITH_GROUP,
-        default_value = "45s", value_parser = parse_session_timeout
+        value_parser = parse_session_timeout
     )]
-    session_timeout: Duration,
+    session_timeout: Option<Duration>,
     #[command(flatten)]
     filter: FilterArgs,
     /// Stop after this many records

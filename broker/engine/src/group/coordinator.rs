@@ -25,6 +25,7 @@ use super::{CoordinatorError, EvictedGroup, GroupSettings, Groups, RemovalReason
 use crate::coordination::{self, Now, Reply, RequestId, StateMachine};
 use crate::machine::ReplicatedMachine;
 use crate::mutant::{self, Mutant};
+use crate::transaction::request::TransactionalProducer;
 use crate::{Random, Time};
 
 /// The coordinator of one partition's groups.
@@ -52,6 +53,9 @@ pub enum Notice {
         /// The deadline that the member missed.
         why: RemovalReason,
     },
+    /// A member that has committed offsets in this transaction was removed as dead. Its open transaction would keep the next member
+    /// from fetching the offsets, and readers from its output, until the transaction's timeout.
+    Abandoned(TransactionalProducer),
     /// Partitions stay unassigned, because all members are at their read limit.
     Unassigned {
         /// The group id.
@@ -198,7 +202,12 @@ impl StateMachine for GroupMachine {
             Request::Heartbeat(heartbeat) if heartbeat.kind == MemberKind::Share => Some(heartbeat.epoch),
             _ => None,
         };
+        let (mut grace, mut transaction) = (None, None);
         let (group, committer) = match request {
+            Request::Disconnected(connection) => {
+                self.sessions.on_disconnected(now.time, connection);
+                return output.respond_at_once(id, Ok(Response::Done));
+            }
             Request::Hold(request) => return self.decide_hold(now, id, request, output),
             Request::Classic(request) => {
                 let group = request.group().clone();
@@ -220,6 +229,7 @@ impl StateMachine for GroupMachine {
                 if let Err(error) = self.convert_for_join(now, heartbeat, output) {
                     return output.respond(id, Err(error), false);
                 }
+                grace = heartbeat.grace;
                 (Some(heartbeat.group.clone()), None)
             }
             Request::Commit(ref commit) => (Some(commit.group.clone()), commit.sender.clone()),
@@ -227,7 +237,9 @@ impl StateMachine for GroupMachine {
                 if let Err(error) = self.markers.check(commit) {
                     return output.respond(id, Err(error), false);
                 }
-                (None, None)
+                let (transactional_id, producer) = (commit.transactional_id.clone(), commit.producer);
+                transaction = Some(TransactionalProducer { transactional_id, producer });
+                (Some(commit.commit.group.clone()), commit.commit.sender.clone())
             }
             Request::WriteMarker { marker, .. } => {
                 self.markers.add(now.time, marker);
@@ -258,25 +270,31 @@ impl StateMachine for GroupMachine {
             self.enforce_quota(now, changed, &principal, output);
         }
         if let (Ok(_), Some(group), Some(committer)) = (&result, &group, committer) {
-            self.classic.keep_alive(now.time, group, &committer.member);
-            if self.groups.group(group).is_some_and(|state| state.classic().contains_key(&committer.member)) {
-                self.sessions.keep_alive(now.time, group, &committer.member);
+            match transaction {
+                Some(transaction) => self.sessions.on_transaction(group, &committer.member, transaction),
+                None => self.keep_committer_alive(now, group, &committer.member),
             }
         }
+        let mut beating = None;
         match &mut result {
             Ok(Response::Heartbeat(response)) => {
                 let group = group.expect("a heartbeat names its group");
                 self.sessions.keep_alive(now.time, &group, &response.member);
+                response.interval = self.sessions.heartbeat_interval(now.time, &group, response.interval);
                 if share_epoch == Some(response.epoch) {
                     self.holds.on_synced(&group, &response.member);
                 }
                 response.revoke_within =
                     self.sessions.revocation_time_left(now.time, &group, &response.member);
+                beating = Some((group, response.member.clone()));
             }
             Ok(Response::Description(description)) => self.describe_timers(now.time, description),
             _ => {}
         }
         output.respond(id, result, !records.is_empty());
+        if let Some((group, member)) = beating {
+            self.sessions.watch(&group, &member, grace, output.last_serial());
+        }
     }
 
     fn deadline(&self) -> Option<Time> {
@@ -301,6 +319,7 @@ impl StateMachine for GroupMachine {
             work += self.slice_bytes(&group);
         }
         let mut work = 0;
+        self.sessions.suspect_silent_members(now.time, |serial| output.is_committed(serial));
         while work < SLICE_BYTES
             && let Some((group, members)) = self.sessions.overdue_members(now.time)
         {
@@ -309,6 +328,9 @@ impl StateMachine for GroupMachine {
             self.refresh_group(now, &group, output);
             let records = self.groups.remove_overdue(now.wall, &group, members.keys());
             assert!(!records.is_empty(), "every session belongs to a member");
+            for transaction in self.sessions.abandoned_transactions(&group, &members) {
+                output.notify(Notice::Abandoned(transaction));
+            }
             self.append(now, &records, output);
             for (member, why) in members {
                 output.notify(Notice::Removed { group: group.clone(), member, why });
@@ -352,6 +374,14 @@ impl GroupMachine {
     /// Creates a machine without groups.
     pub fn new(settings: GroupSettings) -> GroupMachine {
         GroupMachine { groups: Groups::new(settings, Arc::default()), ..GroupMachine::default() }
+    }
+
+    /// A classic member's commit counts as a heartbeat.
+    fn keep_committer_alive(&mut self, now: Now, group: &Arc<str>, member: &Arc<str>) {
+        self.classic.keep_alive(now.time, group, member);
+        if self.groups.group(group).is_some_and(|state| state.classic().contains_key(member)) {
+            self.sessions.keep_alive(now.time, group, member);
+        }
     }
 
     fn refresh_group(&mut self, now: Now, group: &Arc<str>, output: &mut Output) {

@@ -119,6 +119,8 @@ impl Default for GroupSettings {
 pub enum RemovalReason {
     /// The member's session timed out.
     Silent,
+    /// The member's connection closed, and the member did not reconnect within its grace.
+    Disconnected,
     /// The member did not revoke partitions within its rebalance timeout.
     Revoking,
     /// A classic member did not rejoin in time, or did not fetch its assignment.
@@ -221,6 +223,8 @@ impl Groups {
         let (records, response) = match request {
             Request::Share(request) => self.decide_share(now, random, request)?,
             Request::Heartbeat(request) => self.decide_heartbeat(now, random, request)?,
+            // Only the timers of `GroupMachine` depend on connections.
+            Request::Disconnected(_) => (Vec::new(), Response::Done),
             Request::Rematch(request) => (self.rematch(now, &request)?, Response::Done),
             Request::CheckMember { group, sender } => {
                 self.check_offset_fetcher(&group, &sender)?;

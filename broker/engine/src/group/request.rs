@@ -22,6 +22,8 @@ use crate::Time;
 pub enum Request {
     /// The heartbeat of a native member, or of one of Kafka's consumer or share protocol. It also joins and leaves with one.
     Heartbeat(Heartbeat),
+    /// Reports a closed connection, which starts the [`Grace`] of its members in all groups. Only the broker sends it.
+    Disconnected(ConnectionId),
     /// Replaces the matches of a member's pattern.
     Rematch(Rematch),
     /// Checks the id and epoch of a member of Kafka's consumer protocol, before it fetches offsets.
@@ -126,6 +128,21 @@ pub struct Heartbeat {
     pub kind: MemberKind,
     /// The pattern that it subscribes to; `None`: as before. An empty one removes it. Native members have none.
     pub pattern: Option<PatternMatches>,
+    /// Set if the member may be removed soon after its connection has closed. It counts until the next heartbeat.
+    pub grace: Option<Grace>,
+}
+
+/// Identifies a client's connection among all that this broker's process has had.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ConnectionId(pub u64);
+
+/// The time that a member has to reconnect. The member promises to stop processing within that time after it has lost the connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Grace {
+    /// The connection that has carried the heartbeat.
+    pub connection: ConnectionId,
+    /// The member's choice. The coordinator waits at least a quarter of the session, and at most a whole one.
+    pub duration: Duration,
 }
 
 /// A pattern, and the topics that it matches. The broker matches outside the coordinator, where it knows the
@@ -185,6 +202,8 @@ pub struct Commit {
 pub struct TransactionalCommit {
     /// The offsets and their sender.
     pub commit: Commit,
+    /// The producer's transactional id.
+    pub transactional_id: Arc<str>,
     /// The transaction's producer.
     pub producer: ProducerIdentity,
     /// The open transaction that the transaction coordinator has confirmed for this group.
@@ -489,7 +508,7 @@ impl Request {
             Request::CommitInTransaction(request) => Some(&request.commit.group),
             Request::Classic(request) => Some(request.group()),
             Request::Share(request) => Some(request.group()),
-            Request::List => None,
+            Request::List | Request::Disconnected(_) => None,
         }
     }
 

@@ -31,7 +31,8 @@ pub(super) const LOCKS_MAX: &str = "share.partition.max.record.locks";
 pub const OFFSET_RESET: &str = "share.auto.offset.reset";
 pub(super) const RENEW: &str = "share.renew.acknowledge.enable";
 pub(super) const SHARE_HEARTBEAT: &str = "share.heartbeat.interval.ms";
-pub(super) const SHARE_SESSION: &str = "share.session.timeout.ms";
+/// The setting for the session timeout of a share group's members.
+pub const SHARE_SESSION: &str = "share.session.timeout.ms";
 pub(super) const STREAMS_HEARTBEAT: &str = "streams.heartbeat.interval.ms";
 pub(super) const STREAMS_SESSION: &str = "streams.session.timeout.ms";
 
@@ -76,7 +77,12 @@ pub const KEYS: &[Key] = &[
     key(LOCKS_MAX, "2000", LOCK_COUNTS, "Most delivered records of one partition that are not finished."),
     key(LOCK_DURATION, "30000", LOCK_DURATIONS, "How long a member holds an acquired record."),
     key(RENEW, "true", Values::Flag, "Whether members may renew their locks."),
-    key(SHARE_SESSION, "45000", SESSIONS, "The session timeout of a share group's members."),
+    key(
+        SHARE_SESSION,
+        "45000",
+        SESSIONS,
+        "The session timeout of a share group's members. Rust members have 8 s unless it is set.",
+    ),
     inert("streams.acceptable.recovery.lag", "10000", Values::Long(0)),
     inert("streams.assignment.interval.ms", "1000", NOT_NEGATIVE),
     inert("streams.assignor.name", "sticky", Values::OneOf(&["sticky"])),

@@ -232,7 +232,9 @@ impl TransactionMachine {
             Request::Init { transactional_id, .. }
             | Request::Abort { transactional_id }
             | Request::Describe { transactional_id } => transactional_id.clone(),
-            Request::Enlist { sender, .. } | Request::End { sender, .. } => sender.transactional_id.clone(),
+            Request::Enlist { sender, .. } | Request::End { sender, .. } | Request::Abandon(sender) => {
+                sender.transactional_id.clone()
+            }
         };
         let next = match self.decide_transition(now, &key, &request) {
             Err(error) => return output.respond(id, Err(error), false),
@@ -303,6 +305,7 @@ impl TransactionMachine {
                 }
                 _ => Err(TransactionError::InvalidState("the transactional id has no open transaction")),
             },
+            (Request::Abandon(sender), Some(record)) => Ok(rules.abandon(record, sender.producer)),
             (Request::Describe { .. }, Some(record)) => {
                 let participants = record.participants.iter().cloned().collect();
                 let missing_markers = self.endings.get(key).map(|it| it.missing.clone()).unwrap_or_default();

@@ -88,6 +88,9 @@ pub enum Request {
         /// The transactional id.
         transactional_id: Arc<str>,
     },
+    /// Times out the open transaction of a producer whose group has removed it as dead, if that transaction has this identity or is the
+    /// producer's next one. Only the broker sends it. The response is [`Response::Done`].
+    Abandon(TransactionalProducer),
     /// Describes a transactional id. The response is [`Response::Transactions`], with one element.
     Describe {
         /// The transactional id.

@@ -152,6 +152,18 @@ impl Rules {
         }
     }
 
+    /// Times out the transaction of `producer`, or the one that the same producer has opened next. An init clears `last_end`, so a
+    /// restarted producer keeps its transaction.
+    pub(super) fn abandon(self, record: &TransactionRecord, producer: ProducerIdentity) -> Transition {
+        let is_next =
+            record.last_end.is_some_and(|last| last.producer == producer && last.cause == EndCause::EndV2);
+        if record.state == TransactionState::Ongoing && (record.producer == producer || is_next) {
+            Transition::Change(self.abort(record, EndCause::Timeout), Response::Done)
+        } else {
+            Transition::Unchanged(Response::Done)
+        }
+    }
+
     /// Aborts the open transaction without a request of its producer. The epoch may become one that no client gets.
     pub(super) fn abort(self, record: &TransactionRecord, cause: EndCause) -> TransactionRecord {
         self.decide_outcome(record, TransactionOutcome::Abort, cause)

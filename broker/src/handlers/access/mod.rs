@@ -101,7 +101,9 @@ impl<'a> StreamPermission<'a> {
 impl GroupAction {
     pub(crate) fn of(request: &Request) -> GroupAction {
         match request {
-            Request::Heartbeat(_) | Request::Classic(_) | Request::Rematch(_) => GroupAction::Join,
+            Request::Heartbeat(_) | Request::Disconnected(_) | Request::Classic(_) | Request::Rematch(_) => {
+                GroupAction::Join
+            }
             Request::Commit(commit) if commit.sender.is_some() => GroupAction::Commit,
             Request::Commit(_) => GroupAction::CommitFromOutside,
             Request::CommitInTransaction(request) => GroupAction::of_transactional(&request.commit),

@@ -242,6 +242,7 @@ pub(super) fn of_group(context: &Context, request: &group::Request) -> Option<Ev
             | ShareRequest::Start { .. }
             | ShareRequest::Offsets { .. },
         )
+        | group::Request::Disconnected(_)
         | group::Request::Rematch(_)
         | group::Request::CheckMember { .. }
         | group::Request::Classic(_)

@@ -1,10 +1,12 @@
 //! The heartbeats of share group members.
 
+use std::time::Duration;
+
 use quire_engine::group::records::MemberKind;
 use quire_engine::group::request::{Heartbeat, HeartbeatResponse};
 use quire_engine::group::{CoordinatorError, Generation, Request, Response};
-use quire_engine::group_config::{OffsetReset, Overrides};
-use quire_protocol::{CollectBTree, ErrorCode};
+use quire_engine::group_config::{OffsetReset, Overrides, keys};
+use quire_protocol::{CollectBTree, ErrorCode, limits};
 use quire_shard::error::{RequestError, Result};
 
 use super::{creation, starts};
@@ -26,6 +28,15 @@ pub(crate) fn new_heartbeat(caller: &Caller, group: &str, member: &str, epoch: G
         interval: Some(timing.heartbeat),
         kind: MemberKind::Share,
         ..Heartbeat::default()
+    }
+}
+
+/// Returns the session timeout of a native member that asks for `wanted`. A value that was set for the group takes precedence.
+pub(crate) fn session_timeout(caller: &Caller, group: &str, wanted: Duration) -> Duration {
+    let image = caller.image();
+    match image.group_overrides(group).contains_key(keys::SHARE_SESSION) {
+        true => image.group_config(group).share_timing.session,
+        false => wanted.clamp(limits::GROUP_SESSION_MIN, limits::GROUP_SESSION_MAX),
     }
 }
 

@@ -11,5 +11,5 @@ mod starts;
 pub(super) mod unchecked_copies;
 
 pub(crate) use fetch::{FetchLimits, Fetched, FetchedPartition};
-pub(crate) use members::{heartbeat, native_heartbeat, new_heartbeat};
+pub(crate) use members::{heartbeat, native_heartbeat, new_heartbeat, session_timeout};
 pub(crate) use session::{PendingCommit, ShareError, ShareSession, check_group, open_session};

@@ -156,6 +156,7 @@ fn decode_heartbeat(
             .map(|owned| decode_partitions(&client.caller.image(), owned)),
         seen: None,
         kind: MemberKind::Consumer,
+        grace: None,
         pattern: pattern.map(|source| PatternMatches { source: text(source), topics: Arc::default() }),
     })
 }

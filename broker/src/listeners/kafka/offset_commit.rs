@@ -39,6 +39,11 @@ use crate::handlers::authorized::{ToConsume, ToDescribe};
 
 /// The first version of OffsetCommit and OffsetFetch with topic ids.
 const TOPIC_ID_VERSION: i16 = 10;
+/// The first OffsetFetch version with `UNSTABLE_OFFSET_COMMIT`.
+const UNSTABLE_VERSION: i16 = 7;
+/// librdkafka's `OFFSET_STORED`. If its assignment changes during a fetch, it starts an unstable partition at the offset in the response.
+/// With this value it fetches again; with −1 it would apply `auto.offset.reset`.
+const FETCH_AGAIN_OFFSET: i64 = -1000;
 /// The first OffsetFetch version with a top-level error code, and the first with several groups.
 const TOP_LEVEL_ERROR_VERSION: i16 = 2;
 const MULTI_GROUP_VERSION: i16 = 8;
@@ -270,8 +275,12 @@ async fn fetch_as_member(
         fetcher.member = Some(sender.member.clone());
         let check = Request::CheckMember { group: request.group_id.as_str().into(), sender };
         if let Err(rejected) = send_to_group(client, &request.group_id, check).await {
-            let failed = OffsetFetchResponseGroup::default().with_error_code(rejected.error_code());
-            return failed.with_group_id(request.group_id);
+            return failed_fetch(
+                request.group_id,
+                request.topics.into_iter().flatten(),
+                rejected.error_code(),
+                version,
+            );
         }
     }
     fetch_group_offsets(client, fetcher, request.group_id, request.topics, require_stable, version).await
@@ -315,14 +324,47 @@ async fn fetch_group_offsets(
         Ok(_) => (BTreeMap::new(), errors::UNKNOWN_SERVER_ERROR),
         Err(rejected) => (BTreeMap::new(), rejected.error_code()),
     };
+    if error != errors::NONE && version >= TOP_LEVEL_ERROR_VERSION {
+        return failed_fetch(group, request.into_iter().flatten().map(|(_, topic)| topic), error, version);
+    }
     let topics = match request {
-        _ if error != errors::NONE && version >= TOP_LEVEL_ERROR_VERSION => Vec::new(),
         Some(topics) => {
             topics.into_iter().map(|(found, topic)| topic_response(found, topic, &committed)).collect()
         }
         None => offsets_by_topic(client, &committed),
     };
     OffsetFetchResponseGroup::default().with_group_id(group).with_topics(topics).with_error_code(error)
+}
+
+/// Returns the response for a group whose fetch has failed.
+///
+/// After `NOT_COORDINATOR` and `COORDINATOR_NOT_AVAILABLE`, librdkafka looks for the coordinator, but never fetches these offsets again,
+/// and so never reads their partitions. It does repeat a fetch that has an unstable partition, so the response lists each partition as
+/// unstable. Other clients act on the group's error alone.
+fn failed_fetch(
+    group: GroupId,
+    topics: impl Iterator<Item = OffsetFetchRequestTopics>,
+    error: i16,
+    version: i16,
+) -> OffsetFetchResponseGroup {
+    let failed = OffsetFetchResponseGroup::default().with_group_id(group).with_error_code(error);
+    let is_temporary = matches!(
+        error,
+        errors::NOT_COORDINATOR | errors::COORDINATOR_NOT_AVAILABLE | errors::COORDINATOR_LOAD_IN_PROGRESS
+    );
+    if !is_temporary || version < UNSTABLE_VERSION {
+        return failed;
+    }
+
+    let unstable =
+        |index: &i32| partition_response(*index, Some(&None)).with_committed_offset(FETCH_AGAIN_OFFSET);
+    let topics = topics.map(|topic| {
+        OffsetFetchResponseTopics::default()
+            .with_partitions(topic.partition_indexes.iter().map(unstable).collect())
+            .with_name(topic.name)
+            .with_topic_id(topic.topic_id)
+    });
+    failed.with_topics(topics.collect())
 }
 
 fn topic_response(

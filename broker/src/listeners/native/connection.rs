@@ -116,6 +116,7 @@ async fn serve_connection(connection: Connection, address: SocketAddr, context: 
     session.stop_counting();
     let reason = connection.close_reason().map(tracing::field::display);
     tracing::debug!(%address, reason, "client disconnected");
+    session.members.report_closed(&session.caller).await;
 }
 
 /// Closes a connection of a removed broker. The code is retriable, so that clients try their other addresses.

@@ -15,12 +15,14 @@ use tokio::sync::{Mutex, Semaphore};
 use super::permits::StreamPermits;
 use crate::handlers::caller::Caller;
 use crate::handlers::login::Login;
+use crate::handlers::member_connection::MemberConnection;
 use crate::handlers::throttle::{self, ConnectionPermit, Throttle};
 use crate::shutdown::{ActiveGuard, BUILT_IN_CONSOLE_NAME};
 
 pub(super) struct Session {
     pub(super) caller: Caller,
     pub(super) connection: Connection,
+    pub(super) members: MemberConnection,
     pub(super) permits: StreamPermits,
     /// One permit for each control request that is being served.
     pub(super) requests: Semaphore,
@@ -50,6 +52,7 @@ impl Session {
             caller,
             login: Mutex::new(login),
             connection,
+            members: MemberConnection::default(),
             permits: StreamPermits::new(),
             admitted: OnceLock::new(),
             counted: std::sync::Mutex::new(None),

@@ -35,6 +35,7 @@ const NOT_LEADER: i16 = 6;
 const REQUEST_TIMED_OUT: i16 = 7;
 const COORDINATOR_NOT_AVAILABLE: i16 = 15;
 const NOT_COORDINATOR: i16 = 16;
+const UNSTABLE_OFFSET_COMMIT: i16 = 88;
 const OFFSET_NOT_AVAILABLE: i16 = 78;
 
 /// A UDP socket that loses every datagram while it is cut. Kafka's clients use TCP, and still reach the broker.
@@ -204,6 +205,11 @@ async fn isolated_broker_redirects_clients_until_it_reconnects() -> Result<()> {
     assert_eq!(connect().await?.list_offset(7, -1).await?.0, NOT_LEADER);
     assert_eq!(connect().await?.delete_records(TOPIC, &[(0, -1)]).await?, [(NOT_LEADER, -1)]);
     assert_eq!(fetch_committed(&mut connect().await?, 1, TOPIC).await?.0, NOT_COORDINATOR);
+    // librdkafka repeats a failed fetch only for an unstable partition, and must not take its offset for a missing one.
+    for version in [7, 9] {
+        let (code, offset, _) = fetch_committed(&mut connect().await?, version, TOPIC).await?;
+        assert_eq!((code, offset), (UNSTABLE_OFFSET_COMMIT, -1000));
+    }
 
     assert_eq!(connect().await?.call(3, &find_for_transactions).await?.error_code, COORDINATOR_NOT_AVAILABLE);
 

@@ -1,5 +1,16 @@
 //! The client side of KIP-848 membership, without I/O. The coordinator assigns partitions. A member releases
 //! the revoked ones, acknowledges that, and takes the new ones. Other members continue meanwhile.
+//!
+//! A member delivers records only while it has a *lease*, within which the coordinator cannot have removed it:
+//!
+//! ```text
+//!  heartbeat sent     grace ends                 session ends                  patience ends
+//!  ──────┬────────────────┬───────────────────────────┬──────────────────────────────┬──────►
+//!        └─── delivers ───┴── delivers if its pings ──┴───────────── waits ──────────┴── loses its partitions
+//!                             are answered
+//! ```
+//! The coordinator removes a member one grace after its connection has closed. The member may not notice that, so it needs a response
+//! on that connection within each grace. A member that waits keeps its positions, and continues if the coordinator still knows it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,6 +24,18 @@ use crate::error::Error;
 
 const BACKOFF: ExponentialBackoff =
     ExponentialBackoff { first: Duration::from_millis(50), longest: Duration::from_millis(1600) };
+
+/// The longest pause after a failed heartbeat while the coordinator may be counting down to the member's removal.
+const URGENT_PAUSE_MAX: Duration = Duration::from_millis(200);
+
+/// It is short, so that others replace a machine that has vanished. Heartbeats have their own thread.
+pub(crate) const SESSION_DEFAULT: Duration = Duration::from_secs(8);
+/// A static member's session must outlast its restart.
+const STATIC_SESSION_DEFAULT: Duration = Duration::from_secs(45);
+/// How long a member with the default session keeps its partitions without a coordinator, so that an outage repeats no record.
+const PATIENCE: Duration = Duration::from_secs(45);
+/// The grace is a quarter of the session, but it must outlast a network fault of a second.
+const GRACE_MIN: Duration = Duration::from_secs(2);
 
 const LEAVE_EPOCH: i32 = -1;
 const STATIC_LEAVE_EPOCH: i32 = -2;
@@ -28,8 +51,8 @@ pub(crate) struct Settings {
     pub instance_id: String,
     pub rack: String,
     pub client_name: String,
-    /// After this long with no heartbeat, the coordinator removes the member, which considers itself fenced.
-    pub session_timeout: Duration,
+    /// After this long with no heartbeat, the coordinator removes the member. `None` for the default.
+    pub session_timeout: Option<Duration>,
     /// The maximum time for releasing partitions.
     pub rebalance_timeout: Duration,
     /// How many partitions of one broker the member can read at once.
@@ -37,6 +60,16 @@ pub(crate) struct Settings {
 }
 
 impl Settings {
+    fn session(&self) -> Duration {
+        let default = if self.instance_id.is_empty() { SESSION_DEFAULT } else { STATIC_SESSION_DEFAULT };
+        self.session_timeout.unwrap_or(default).clamp(limits::GROUP_SESSION_MIN, limits::GROUP_SESSION_MAX)
+    }
+
+    /// Returns the time that the member has to reconnect. A static member has its whole session.
+    fn grace(&self) -> Option<Duration> {
+        self.instance_id.is_empty().then(|| GRACE_MIN.max(self.session() / 4))
+    }
+
     /// Checks the free-form strings that the member sends. The error says which one is invalid.
     pub(crate) fn check_names(&self) -> Result<(), String> {
         group_name::check(&self.group).map_err(|error| error.to_string())?;
@@ -62,6 +95,12 @@ pub(crate) type Incarnation = u64;
 #[derive(Debug)]
 pub(crate) enum Input {
     Response(Result<GroupHeartbeatResponse, Error>),
+    /// The broker has answered the ping that was sent at this time.
+    Pong(Instant),
+    /// The connection of the last successful heartbeat has closed.
+    Disconnected,
+    /// The application cannot wait after [`Action::Lapse`]. The member loses its partitions, unless it has a session again.
+    GiveUp,
     /// These partitions are no longer read, and their processed records are committed.
     Released(Incarnation, BTreeSet<TopicPartition>),
     /// These partitions are read from now on.
@@ -80,6 +119,10 @@ pub(crate) enum Input {
 pub(crate) enum Action {
     /// Send a heartbeat. At most one is in flight.
     Heartbeat(Box<GroupHeartbeatRequest>),
+    /// Ping the broker over the connection of the last successful heartbeat, unless a later heartbeat has used another connection.
+    Ping,
+    /// The session has ended unconfirmed, so others may have the partitions. The member waits for the coordinator.
+    Lapse,
     /// Stop reading these partitions, and commit their processed records.
     Release(Incarnation, BTreeSet<TopicPartition>),
     /// Start reading these partitions at their committed offsets.
@@ -143,7 +186,15 @@ struct Session {
     /// The revision of the assignment.
     revision: u32,
     /// Counted from when the last successful heartbeat was sent: the coordinator may have received no later one.
+    ends_at: Instant,
+    /// Whether [`Action::Lapse`] has reported that end.
+    has_lapsed: bool,
+    /// When the member stops waiting for the coordinator.
     expires_at: Instant,
+    /// The earliest end of a grace; `None` for a static member.
+    grace_ends_at: Option<Instant>,
+    /// When to ping, unless a heartbeat succeeds first.
+    ping_at: Option<Instant>,
     /// Whether the last heartbeat failed, so that the next one repeats the subscription and the owned partitions.
     must_resend: bool,
     /// Whether partitions were given up since the last heartbeat.
@@ -186,6 +237,19 @@ impl Session {
     /// Returns when the member must consider itself fenced.
     fn deadline(&self) -> Instant {
         self.release_by.map_or(self.expires_at, |at| at.min(self.expires_at))
+    }
+
+    /// Returns from when on the coordinator may have removed the member.
+    fn lease_end(&self) -> Instant {
+        [self.grace_ends_at, self.release_by].into_iter().flatten().fold(self.ends_at, Instant::min)
+    }
+
+    /// Notes that the connection was open at the broker after `sent_at`.
+    fn confirm_connection(&mut self, sent_at: Instant, grace: Option<Duration>) {
+        let Some(grace) = grace else { return };
+        let ends_at = (sent_at + grace).max(self.grace_ends_at.unwrap_or(sent_at));
+        // The next heartbeat is due after half of the grace. A ping follows only if its response is slow, as with a slow disk.
+        (self.grace_ends_at, self.ping_at) = (Some(ends_at), Some(ends_at - grace * 3 / 8));
     }
 
     fn is_releasing(&self) -> bool {
@@ -249,9 +313,9 @@ impl Membership {
         self.state.session().map(|session| session.epoch)
     }
 
-    /// Returns when the member must consider itself fenced; `None` while it is not a member.
+    /// Returns when the member must stop delivering records, unless its lease is extended; `None` while it is not a member.
     pub(crate) fn session_deadline(&self) -> Option<Instant> {
-        self.state.session().map(Session::deadline)
+        self.state.session().map(Session::lease_end)
     }
 
     pub(crate) fn rebalances(&self) -> u64 {
@@ -282,7 +346,10 @@ impl Membership {
         match &self.state {
             State::Joining if self.settings.topics.is_empty() => None,
             State::Joining => due,
-            State::Member(session) => due.into_iter().chain([session.deadline()]).min(),
+            State::Member(session) => {
+                let lapse = (!session.has_lapsed).then_some(session.ends_at);
+                [due, session.ping_at, lapse, Some(session.deadline())].into_iter().flatten().min()
+            }
             State::Away | State::Failed(_) => None,
         }
     }
@@ -319,7 +386,13 @@ impl Membership {
                 session.has_changed = true;
                 session.reconcile(incarnation, &mut actions);
             }
-            (Input::Released(..) | Input::Taken(..) | Input::NotTaken(..) | Input::TimePassed, _) => {}
+            (Input::Pong(sent_at), Some(session)) => {
+                session.confirm_connection(sent_at, self.settings.grace())
+            }
+            (Input::GiveUp, Some(session)) if session.has_lapsed => session.expires_at = now,
+            (Input::Disconnected, _) => self.heartbeats.due = now,
+            (Input::Released(..) | Input::Taken(..) | Input::NotTaken(..), _) => {}
+            (Input::Pong(_) | Input::GiveUp | Input::TimePassed, _) => {}
             (Input::Subscribed(topics), _) => {
                 self.has_new_topics |= topics != self.settings.topics;
                 self.settings.topics = topics;
@@ -344,6 +417,11 @@ impl Membership {
             if session.deadline() <= now {
                 self.end_session(&mut actions);
                 self.heartbeats.due = now;
+            } else if session.ends_at <= now && !session.has_lapsed {
+                session.has_lapsed = true;
+                actions.push(Action::Lapse);
+            } else if session.ping_at.take_if(|at| *at <= now).is_some() {
+                actions.push(Action::Ping);
             }
         }
         self.heartbeat_if_due(now, &mut actions);
@@ -366,34 +444,47 @@ impl Membership {
         let millis = |millis: u32| Duration::from_millis(millis.into());
         let nonzero = |ms: u32| (ms > 0).then(|| millis(ms));
         let interval = nonzero(response.heartbeat_interval_ms).unwrap_or(self.heartbeats.interval);
+        let grace = self.settings.grace();
         self.heartbeats = HeartbeatSchedule {
             interval,
-            due: now + interval,
+            due: grace.map_or(now + interval, |grace| (now + interval).min(sent_at + grace / 2)),
             in_flight: None,
             failures: 0,
             instance_taken_since: None,
         };
-        let (has_changed, assigned, owned, release_by) =
+        let (has_changed, assigned, owned, release_by, grace_ends_at) =
             match std::mem::replace(&mut self.state, State::Joining) {
-                State::Member(before) => {
-                    (before.has_changed, before.assigned, before.owned, before.release_by)
-                }
+                State::Member(before) => (
+                    before.has_changed,
+                    before.assigned,
+                    before.owned,
+                    before.release_by,
+                    before.grace_ends_at,
+                ),
                 _ => Default::default(),
             };
         let epoch = response.member_epoch;
         let revision = response.revision;
-        let expires_at =
-            sent_at + nonzero(response.session_timeout_ms).unwrap_or(self.settings.session_timeout);
+        let ends_at = sent_at + nonzero(response.session_timeout_ms).unwrap_or(self.settings.session());
+        let expires_at = match self.settings.session_timeout {
+            Some(_) => ends_at,
+            None => ends_at.max(sent_at + PATIENCE),
+        };
         let mut session = Session {
             epoch,
             revision,
+            ends_at,
+            has_lapsed: false,
             expires_at,
+            grace_ends_at,
+            ping_at: None,
             must_resend: false,
             has_changed,
             assigned,
             owned,
             release_by,
         };
+        session.confirm_connection(sent_at, grace);
         if response.has_assignment {
             match decode_partitions(&response.assignment) {
                 Ok(assigned) => {
@@ -419,12 +510,16 @@ impl Membership {
                 self.heartbeats.due = now;
             }
             code if error.is_retriable() || self.should_retry_instance_id(now, code) => {
-                if let Some(session) = self.state.session_mut() {
-                    session.must_resend = true;
-                }
                 let HeartbeatSchedule { interval, due, failures, .. } = &mut self.heartbeats;
                 *failures = failures.saturating_add(1);
-                *due = now + BACKOFF.nth(*failures).min(*interval);
+                let mut pause = BACKOFF.nth(*failures).min(*interval);
+                if let Some(session) = self.state.session_mut() {
+                    session.must_resend = true;
+                    if session.grace_ends_at.is_some() && !session.has_lapsed {
+                        pause = pause.min(URGENT_PAUSE_MAX);
+                    }
+                }
+                *due = now + pause;
             }
             code => {
                 // A member that has lost its permission can still leave the group.
@@ -444,9 +539,7 @@ impl Membership {
             return false;
         }
         let since = *self.heartbeats.instance_taken_since.get_or_insert(now);
-        let session =
-            self.settings.session_timeout.clamp(limits::GROUP_SESSION_MIN, limits::GROUP_SESSION_MAX);
-        now < since + session + INSTANCE_WAIT_MARGIN
+        now < since + self.settings.session() + INSTANCE_WAIT_MARGIN
     }
 
     /// Drops all partitions without committing, and starts the next incarnation.
@@ -503,7 +596,8 @@ impl Membership {
             client_name: settings.client_name.clone(),
             seen_revision: self.state.session().map(|session| session.revision),
             rebalance_timeout_ms: settings.rebalance_timeout.as_millis() as u32,
-            session_timeout_ms: settings.session_timeout.as_millis() as u32,
+            session_timeout_ms: settings.session().as_millis() as u32,
+            grace_ms: settings.grace().map_or(0, |grace| grace.as_micros().div_ceil(1000) as u32),
             reads_max: (settings.reads_max != limits::GROUP_MEMBER_READS_DEFAULT)
                 .then_some(settings.reads_max as u32),
             ..GroupHeartbeatRequest::default()
@@ -540,5 +634,7 @@ pub(crate) fn decode_partitions(sent: &[TopicPartitions]) -> Result<Partitions, 
     Ok(partitions)
 }
 
+#[cfg(test)]
+mod lease_tests;
 #[cfg(test)]
 pub(super) mod tests;

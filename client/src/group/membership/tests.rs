@@ -49,7 +49,7 @@ impl TestMember {
             instance_id: instance_id.into(),
             rack: String::new(),
             client_name: "test".into(),
-            session_timeout: SESSION_TIMEOUT,
+            session_timeout: Some(SESSION_TIMEOUT),
             rebalance_timeout: Duration::from_secs(5),
             reads_max: limits::GROUP_MEMBER_READS_DEFAULT,
         };

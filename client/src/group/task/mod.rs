@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
-use futures_util::stream::{self, BoxStream, FuturesUnordered, SelectAll};
-use quire_protocol::rpc::control::{self, GroupHeartbeatRequest, GroupHeartbeatResponse, request, response};
+use futures_util::stream::{self, BoxStream, SelectAll};
+use quire_protocol::rpc::control::{self, request, response};
 use quire_protocol::transaction::IsolationLevel;
 use quire_protocol::{CollectBTree, ErrorCode, TopicPartition};
 use tokio::sync::{mpsc, oneshot};
@@ -24,6 +24,7 @@ use crate::warning_limit::RETRIES_TARGET;
 
 use super::commits::{CommitQueue, CommitWaiter, CompletedWaiter, Offsets, Refused};
 use super::coordinator::{Coordinator, wrong_response_error};
+use super::heartbeats::HeartbeatSender;
 use super::membership::{Action, Incarnation, Input, Membership, Partitions};
 use super::polls::PollTracker;
 use super::preparing::{LookupError, StartOffsetLookup, StartOffsets, fetch_committed};
@@ -49,6 +50,8 @@ pub(super) enum Command {
     Rewind(TopicPartition, ReadPosition),
     /// Send the member epoch, or `None` if this incarnation has ended.
     Epoch(Incarnation, oneshot::Sender<Option<i32>>),
+    /// The program cannot wait for the coordinator after [`Event::Lapse`].
+    GiveUp,
     /// Commit these offsets and leave. Also sent when the consumer is dropped.
     Leave(Offsets, oneshot::Sender<Result<(), Error>>),
 }
@@ -62,8 +65,10 @@ pub(super) enum Event {
     Take(Incarnation, Vec<PartitionToRead>),
     /// These partitions belong to other members.
     Lose(BTreeSet<TopicPartition>),
-    /// The member is fenced at this time, unless a later event extends its session. `None` if it has no session.
+    /// The member stops delivering at this time, unless a later event extends its lease. `None` if it has no session.
     SessionDeadline(Option<Instant>),
+    /// The session has ended unconfirmed, and the member waits for the coordinator.
+    Lapse,
     /// The consumer cannot be a member.
     Fail(Error),
 }
@@ -96,7 +101,7 @@ pub(super) struct Task {
     membership: Membership,
     options: Options,
     consumer: ConsumerLink,
-    heartbeats: FuturesUnordered<BoxFuture<'static, Result<GroupHeartbeatResponse, Error>>>,
+    heartbeats: HeartbeatSender,
     preparing: SelectAll<BoxStream<'static, StartOffsets>>,
     /// The pause before the next lookup of start offsets.
     prepare_after: Duration,
@@ -120,12 +125,14 @@ impl Task {
         consumer: ConsumerLink,
     ) -> Task {
         let commits = CommitQueue::new(coordinator.group());
+        let coordinator = Arc::new(coordinator);
+        let heartbeats = HeartbeatSender::new(Arc::clone(&coordinator), request::Body::GroupHeartbeat);
         Task {
-            coordinator: Arc::new(coordinator),
+            coordinator,
             membership,
             options,
             consumer,
-            heartbeats: FuturesUnordered::new(),
+            heartbeats,
             preparing: SelectAll::new(),
             prepare_after: Duration::ZERO,
             commits,
@@ -157,7 +164,7 @@ impl Task {
             let deadline = [self.membership.deadline(), self.commits.deadline(), idle_at];
             let deadline = deadline.into_iter().flatten().min();
             tokio::select! {
-                Some(response) = self.heartbeats.next() => self.on_heartbeat(response),
+                input = self.heartbeats.next_input() => self.on_heartbeat_input(input),
                 Some(prepared) = self.preparing.next() => self.on_start_offsets(prepared),
                 response = await_if_some(&mut self.committing) => self.on_commit_response(response),
                 command = commands.recv() => match command {
@@ -203,22 +210,30 @@ impl Task {
                 let _ = reply
                     .send(self.membership.epoch().filter(|_| incarnation == self.membership.incarnation()));
             }
+            Command::GiveUp => self.handle(Input::GiveUp),
             Command::Leave(..) => unreachable!("ends the task"),
         }
     }
 
-    fn on_heartbeat(&mut self, response: Result<GroupHeartbeatResponse, Error>) {
-        if let Err(error) = &response {
+    fn on_heartbeat_input(&mut self, input: Input) {
+        if let Input::Response(Err(error)) = &input {
             self.last_error.set(error);
         }
-        self.handle(Input::Response(response));
+        self.handle(input);
     }
 
     fn handle(&mut self, input: Input) {
         for action in self.membership.handle(Instant::now(), input) {
             match action {
-                Action::Heartbeat(request) => {
-                    self.heartbeats.push(Box::pin(send_heartbeat(Arc::clone(&self.coordinator), *request)));
+                Action::Heartbeat(request) => self.heartbeats.send(*request),
+                Action::Ping => self.heartbeats.ping(),
+                Action::Lapse => {
+                    tracing::warn!(
+                        target: RETRIES_TARGET,
+                        group = self.coordinator.group(),
+                        "the coordinator has not responded for a whole session; the member delivers no records until it does"
+                    );
+                    self.emit(Event::Lapse);
                 }
                 Action::Release(incarnation, partitions) => {
                     self.emit(Event::Release(incarnation, partitions))
@@ -374,7 +389,7 @@ impl Task {
         self.publish_session_deadline(Some(polled_at));
         // If this fails, the coordinator waits for the end of the session.
         let _ = self.send_leave(Instant::now() + LEAVE_TIMEOUT).await;
-        self.heartbeats.clear();
+        self.heartbeats.cancel();
         self.handle(Input::PollTimedOut);
         self.away_since = Some(polled_at);
     }
@@ -421,7 +436,7 @@ impl Task {
 
     /// Waits for the heartbeat in flight, which may be a successful join.
     async fn await_heartbeat(&mut self) {
-        while let Some(response) = self.heartbeats.next().await {
+        while let Some(response) = self.heartbeats.next_response().await {
             for action in self.membership.handle(Instant::now(), Input::Response(response)) {
                 match action {
                     Action::Lose(partitions) => {
@@ -431,7 +446,11 @@ impl Task {
                     }
                     Action::Fail(error) => self.emit(Event::Fail(error)),
                     // The member is about to leave.
-                    Action::Heartbeat(_) | Action::Release(..) | Action::Take(..) => {}
+                    Action::Heartbeat(_)
+                    | Action::Ping
+                    | Action::Lapse
+                    | Action::Release(..)
+                    | Action::Take(..) => {}
                 }
             }
         }
@@ -478,16 +497,6 @@ async fn sleep_until_some(deadline: Option<Instant>) {
 
 fn timeout_error(what: &'static str) -> Error {
     Error::TimedOut { address: "the coordinator".into(), what, after: LEAVE_TIMEOUT }
-}
-
-async fn send_heartbeat(
-    coordinator: Arc<Coordinator>,
-    request: GroupHeartbeatRequest,
-) -> Result<GroupHeartbeatResponse, Error> {
-    match coordinator.send("group heartbeat", request::Body::GroupHeartbeat(request)).await? {
-        response::Body::GroupHeartbeat(response) => Ok(response),
-        _ => Err(wrong_response_error("group heartbeat")),
-    }
 }
 
 /// Builds commits that rewind to these positions. Each names the offset that it replaces, so a delayed one

@@ -1,3 +1,5 @@
+use quire_protocol::rpc::control::GroupHeartbeatResponse;
+
 use super::*;
 use crate::client::Client;
 use crate::fixtures::{partition_to_read, test_partition};
@@ -43,7 +45,7 @@ impl TaskFixture {
             instance_id: String::new(),
             rack: String::new(),
             client_name: "test".into(),
-            session_timeout: Duration::from_secs(45),
+            session_timeout: None,
             rebalance_timeout: Duration::from_secs(60),
             reads_max: 10,
         };
@@ -82,6 +84,7 @@ impl TaskFixture {
                 Event::Release(incarnation, ids) => format!("release {} in {incarnation}", ids.len()),
                 Event::Lose(ids) => format!("lose {}", ids.len()),
                 Event::SessionDeadline(deadline) => format!("session until {deadline:?}"),
+                Event::Lapse => "lapse".to_owned(),
                 Event::Fail(error) => format!("fail: {error}"),
             });
         }

@@ -3,7 +3,6 @@
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 
 use h2::client::SendRequest;
 use h2::server::SendResponse;
@@ -11,6 +10,7 @@ use quinn::{ApplicationClose, ConnectionError, VarInt};
 use quire_protocol::limits;
 use rustls::pki_types::CertificateDer;
 use tokio::sync::{Mutex, Notify, Semaphore, mpsc, watch};
+use tokio::time::Instant;
 
 use super::inbox::Inbox;
 use super::socket::Activity;
@@ -107,9 +107,8 @@ impl Connection {
         }
     }
 
-    pub(crate) async fn wait_for_silence(&self, duration: Duration) {
-        tokio::time::sleep(duration).await;
-        self.state().activity.wait_for_silence(duration).await;
+    pub(crate) fn active_at(&self) -> Instant {
+        self.state().activity.active_at()
     }
 
     pub(crate) fn close(&self, code: VarInt, reason: &[u8]) {

@@ -62,6 +62,11 @@ impl Activity {
         }
     }
 
+    /// Returns when the peer last sent or accepted something.
+    pub(super) fn active_at(&self) -> Instant {
+        self.times().last
+    }
+
     /// Returns whether data waits for room in the socket.
     pub(super) fn is_write_blocked(&self) -> bool {
         self.is_write_blocked.load(Ordering::Relaxed)

@@ -103,6 +103,7 @@ impl Groups {
             | Request::Describe { .. }
             | Request::Hold(_)
             | Request::DeleteGroup { .. }
+            | Request::Disconnected(_)
             | Request::List => return Ok(()),
         };
         let Some(group) = request.group() else { return Ok(()) };

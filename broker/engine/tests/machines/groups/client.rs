@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quire_engine::Time;
-use quire_engine::group::request::HeartbeatResponse;
+use quire_engine::group::request::{ConnectionId, Grace, HeartbeatResponse};
 use quire_engine::group::{Generation, Heartbeat, Partitions};
 use quire_protocol::TopicPartition;
 
@@ -22,6 +22,8 @@ pub struct Membership {
     pub owned: Partitions,
     /// The end of the session, by the member's own clock.
     pub session_ends: Time,
+    /// A member with a grace processes nothing after this time, but keeps its partitions until `session_ends`.
+    pub lease_ends: Time,
     pub revoke_by: Option<Time>,
     /// When the member will have finished revoking.
     pub revokes_at: Option<Time>,
@@ -45,10 +47,13 @@ pub struct Client {
     pub sends_full_state: bool,
     pub node: usize,
     pub reads_max: Option<u32>,
+    pub grace: Option<Grace>,
     /// Its position in each owned partition, once it has fetched the committed offset.
     pub positions: BTreeMap<TopicPartition, u64>,
 }
 
+/// How long a member with a grace waits for its coordinator after its session has ended.
+const PATIENCE: Duration = Duration::from_secs(20);
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Client {
@@ -67,6 +72,7 @@ impl Client {
             sends_full_state: true,
             node: 0,
             reads_max,
+            grace: None,
             positions: BTreeMap::new(),
         }
     }
@@ -79,6 +85,18 @@ impl Client {
         let member = self.membership.as_ref()?;
         let is_in_time = now < member.session_ends && member.revoke_by.is_none_or(|by| now < by);
         (self.is_alive && is_in_time).then_some(&member.owned)
+    }
+
+    /// Returns the partitions that the member may be processing.
+    pub fn processed_partitions(&self, now: Time) -> Option<&Partitions> {
+        let has_lease = self.membership.as_ref().is_some_and(|member| now < member.lease_ends);
+        if has_lease { self.owned_partitions(now) } else { None }
+    }
+
+    /// Uses a new connection from now on, and returns the old one. The member does not notice that it has closed.
+    pub fn replace_connection(&mut self) -> Option<ConnectionId> {
+        let connection = &mut self.grace.as_mut()?.connection;
+        Some(std::mem::replace(connection, ConnectionId(connection.0 + 1)))
     }
 
     /// Fires the member's timers: session, revocation and request timeout.
@@ -136,11 +154,12 @@ impl Client {
                 .map(|member| member.owned.clone()),
             seen: member.map(|member| member.revision),
             reads_max: self.reads_max,
+            grace: self.grace,
             ..Heartbeat::default()
         }
     }
 
-    /// Applies the response to the heartbeat that was sent at `sent`. Returns the newly owned partitions.
+    /// Applies the response to the heartbeat that was sent at `sent`. Returns the partitions that it starts or resumes to process.
     pub fn on_heartbeat_response(
         &mut self,
         now: Time,
@@ -148,23 +167,28 @@ impl Client {
         response: &HeartbeatResponse,
         slowness: Duration,
     ) -> Partitions {
-        let session_ends = sent + response.session;
+        let (lease_ends, session_ends) = match self.grace {
+            Some(grace) => (sent + grace.duration.min(response.session), sent + response.session + PATIENCE),
+            None => (sent + response.session, sent + response.session),
+        };
         if session_ends <= now {
             self.drop_membership();
             return Partitions::new();
         }
+        let processed = self.processed_partitions(now).cloned().unwrap_or_default();
         let before = self.membership.take();
         let (assigned, owned) =
             before.map_or_else(Default::default, |before| (before.assigned, before.owned));
         let assigned = response.assignment.clone().unwrap_or(assigned);
-        let added = &assigned - &owned;
         let owned = &owned | &assigned;
+        let added = if now < lease_ends { &owned - &processed } else { Partitions::new() };
         self.beats_at = now + response.interval;
         self.sends_full_state = false;
         let mut member = Membership {
             epoch: response.epoch,
             revision: response.revision,
             session_ends,
+            lease_ends,
             revoke_by: response.revoke_within.map(|within| sent + within),
             revokes_at: None,
             assigned,

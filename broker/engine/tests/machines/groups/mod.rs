@@ -6,6 +6,7 @@ mod client;
 mod consumers;
 mod coordinator;
 mod copied;
+mod graces;
 mod holds;
 mod log;
 mod members;

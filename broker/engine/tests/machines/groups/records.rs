@@ -225,6 +225,7 @@ fn any_request() -> impl Strategy<Value = Request> {
     let pattern = text().prop_map(|source| PatternMatches { source, topics: Arc::new(["b".into()].into()) });
     let consumer = (kind, proptest::option::of(pattern));
     let heartbeat = (words, times, rest, consumer).prop_map(|(words, times, rest, consumer)| Heartbeat {
+        grace: None,
         group: GROUP.into(),
         member: words.0,
         principal: words.4,

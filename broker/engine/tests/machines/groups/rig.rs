@@ -21,6 +21,7 @@ use quire_engine::group::{
     Topics,
 };
 use quire_engine::machine::ReplicatedMachine;
+use quire_engine::transaction::request::TransactionalProducer;
 use quire_engine::{SplitMix64, Time};
 use quire_protocol::{ErrorCode, LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition};
 
@@ -143,6 +144,7 @@ pub struct Rig {
     /// The partition counts of `Unassigned` notices.
     pub unassigned: Vec<usize>,
     pub evicted: Vec<Arc<str>>,
+    pub abandoned: Vec<TransactionalProducer>,
 }
 
 impl Rig {
@@ -176,6 +178,7 @@ impl Rig {
             removed: Vec::new(),
             unassigned: Vec::new(),
             evicted: Vec::new(),
+            abandoned: Vec::new(),
         };
         rig.handle(Input::Topics(topics));
         rig.become_leader();
@@ -221,6 +224,7 @@ impl Rig {
                     Command::Notice(Notice::Unassigned { partitions, .. }) => {
                         self.unassigned.push(partitions)
                     }
+                    Command::Notice(Notice::Abandoned(transaction)) => self.abandoned.push(transaction),
                     Command::Notice(Notice::Evicted(evicted)) => self.evicted.push(evicted.group),
                     Command::Notice(Notice::Removed { member, why, .. }) => {
                         self.removed.push(format!("{member} {why:?}"))

@@ -33,6 +33,12 @@ fn native_members_survive_every_fault() {
 }
 
 #[test]
+fn members_with_a_grace_survive_every_fault() {
+    let runs = run_seeds(World::run_with_graces);
+    assert_frequent(&runs, |it| [it.moves, it.taken_over, it.removed, it.disconnected * 2, it.committed]);
+}
+
+#[test]
 fn classic_members_survive_every_fault() {
     let runs = run_seeds(World::run_classic);
     assert_frequent(&runs, |it| [it.moves, it.unknown, it.removed, it.fenced]);

@@ -5,7 +5,9 @@ use std::time::Duration;
 use quire_engine::transaction::TransactionError::{self, Fenced, InvalidState, ProducerIdMismatch};
 use quire_engine::transaction::record::{TransactionRecord, encode_key};
 use quire_engine::transaction::request::TransactionProtocol::{V1, V2};
-use quire_engine::transaction::request::{Request, Response, TransactionFilter, TransactionState};
+use quire_engine::transaction::request::{
+    Request, Response, TransactionFilter, TransactionState, TransactionalProducer,
+};
 use quire_protocol::ProducerId;
 use quire_protocol::transaction::TransactionNumber;
 use quire_protocol::transaction::TransactionOutcome::{Abort, Commit};
@@ -152,6 +154,30 @@ fn an_operator_aborts_only_an_open_transaction() {
         rig.call(Request::Abort { transactional_id: "other".into() }),
         Err(TransactionError::UnknownId)
     );
+}
+
+#[test]
+fn a_dead_members_transaction_times_out_at_once_and_that_of_its_restart_does_not() {
+    let abandon = |rig: &mut Rig, epoch| {
+        let sender = TransactionalProducer { transactional_id: ID.into(), producer: identity(1, epoch) };
+        assert_eq!(rig.call(Request::Abandon(sender)), Ok(Response::Done));
+        rig.settle();
+        rig.records()[ID].state
+    };
+    assert_eq!(abandon(&mut open_at(0), 0), TransactionState::CompleteAbort);
+
+    let mut rig = open_at(0);
+    assert_eq!(rig.call(end(identity(1, 0), Commit, V2)), producer(1, 1));
+    assert_eq!(abandon(&mut rig, 0), TransactionState::CompleteCommit);
+    assert_eq!(rig.call(add(identity(1, 1), &[0])), number(2));
+    assert_eq!(abandon(&mut rig, 0), TransactionState::CompleteAbort, "the next one of the same producer");
+    assert_eq!(rig.call(end(identity(1, 1), Abort, V2)), producer(1, 2), "a live producer continues");
+
+    let mut rig = open_at(0);
+    assert_eq!(rig.call(end(identity(1, 0), Commit, V2)), producer(1, 1));
+    assert_eq!(rig.call(init(ID, None, 2)), producer(1, 2));
+    assert_eq!(rig.call(add(identity(1, 2), &[0])), number(2));
+    assert_eq!(abandon(&mut rig, 0), TransactionState::Ongoing);
 }
 
 /// KAFKA-18660; FLINK-40689, where a restarted sink commits in the old protocol.

@@ -9,8 +9,8 @@ use quire_engine::group::description::{
 };
 use quire_engine::group::records::{CommittedOffset, Hold, HoldPhase, LastReset, MemberKind, Protocol};
 use quire_engine::group::request::{
-    Commit, CommitOutcome, FetchOffsets, Heartbeat, HeartbeatResponse, HoldAction, MemberRef, OffsetChange,
-    OffsetToCommit, ResetOffsets,
+    Commit, CommitOutcome, FetchOffsets, Grace, Heartbeat, HeartbeatResponse, HoldAction, MemberRef,
+    OffsetChange, OffsetToCommit, ResetOffsets,
 };
 use quire_engine::group::{Assignor, Generation, Partitions, RemovalReason};
 use quire_engine::group_config::OffsetReset;
@@ -30,6 +30,7 @@ use crate::coordinator::{CoordinatorLocation, MemberTimeout, OffsetRewind};
 use crate::handlers::caller::Caller;
 use crate::handlers::context::Context;
 use crate::handlers::{consumer_group, groups, share};
+use crate::listeners::native::session::Session;
 
 pub(super) async fn find_coordinator(
     caller: &Caller,
@@ -50,26 +51,47 @@ pub(super) fn encode_coordinator(place: &CoordinatorLocation) -> control::FindCo
 }
 
 pub(super) async fn heartbeat(
-    caller: &Caller,
+    session: &Session,
     request: control::GroupHeartbeatRequest,
 ) -> Result<control::GroupHeartbeatResponse> {
-    let member_epoch = request.member_epoch;
+    let (caller, member_epoch, grace) =
+        (&session.caller, request.member_epoch, decode_grace(session, &request));
     let image = caller.image();
-    let reply = groups::heartbeat(caller, decode_heartbeat(caller, request)?).await?;
-    Ok(encode_heartbeat_response(&image, member_epoch, reply))
+    let reply = groups::heartbeat(caller, Heartbeat { grace, ..decode_heartbeat(caller, request)? }).await;
+    report_if_closed(session).await;
+    Ok(encode_heartbeat_response(&image, member_epoch, reply?))
 }
 
 pub(super) async fn share_heartbeat(
-    caller: &Caller,
+    session: &Session,
     request: control::GroupHeartbeatRequest,
 ) -> Result<control::GroupHeartbeatResponse> {
-    let heartbeat = Heartbeat {
+    let caller = &session.caller;
+    let mut heartbeat = Heartbeat {
         client: request.client_name.as_str().into(),
         topics: decode_subscription(&request),
+        grace: decode_grace(session, &request),
         ..share::new_heartbeat(caller, &request.group, &request.member, Generation(request.member_epoch))
     };
-    let reply = share::native_heartbeat(caller, heartbeat, request.share_settings).await?;
-    Ok(encode_heartbeat_response(&caller.image(), request.member_epoch, reply))
+    if heartbeat.grace.is_some() && request.session_timeout_ms > 0 {
+        let wanted = Duration::from_millis(request.session_timeout_ms.into());
+        heartbeat.session = Some(share::session_timeout(caller, &request.group, wanted));
+    }
+
+    let reply = share::native_heartbeat(caller, heartbeat, request.share_settings).await;
+    report_if_closed(session).await;
+    Ok(encode_heartbeat_response(&caller.image(), request.member_epoch, reply?))
+}
+
+fn decode_grace(session: &Session, request: &control::GroupHeartbeatRequest) -> Option<Grace> {
+    (request.grace_ms > 0).then(|| session.members.grace(Duration::from_millis(request.grace_ms.into())))
+}
+
+/// The connection's own report may have reached the coordinator before this heartbeat, which has then ended the grace.
+async fn report_if_closed(session: &Session) {
+    if session.connection.close_reason().is_some() {
+        Box::pin(session.members.report_closed(&session.caller)).await;
+    }
 }
 
 pub(super) async fn match_topics(
@@ -307,6 +329,7 @@ fn decode_heartbeat(caller: &Caller, request: control::GroupHeartbeatRequest) ->
         kind: MemberKind::Native,
         interval: None,
         pattern: None,
+        grace: None,
     })
 }
 
@@ -502,7 +525,7 @@ fn encode_removed_member(departure: &MemberTimeout) -> control::RemovedMember {
     control::RemovedMember {
         member: departure.member.to_string(),
         ago_ms: departure.at.elapsed().as_millis() as u64,
-        kept_partitions: departure.why != RemovalReason::Silent,
+        kept_partitions: matches!(departure.why, RemovalReason::Revoking | RemovalReason::Late),
     }
 }
 

@@ -127,10 +127,10 @@ pub(super) async fn respond(session: &Session, request: Request) -> Result<Respo
             Response::FindCoordinator(groups::find_coordinator(caller, request).await?)
         }
         Request::GroupHeartbeat(request) => {
-            Response::GroupHeartbeat(groups::heartbeat(caller, request).await?)
+            Response::GroupHeartbeat(groups::heartbeat(session, request).await?)
         }
         Request::ShareHeartbeat(request) => {
-            Response::ShareHeartbeat(groups::share_heartbeat(caller, request).await?)
+            Response::ShareHeartbeat(groups::share_heartbeat(session, request).await?)
         }
         Request::MatchTopics(request) => Response::MatchTopics(groups::match_topics(caller, request).await?),
         Request::OpenShareSession(_) | Request::ShareSession(_) => {

@@ -11,7 +11,7 @@ mod fetch;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::join;
+use futures_util::future::{OptionFuture, join};
 use futures_util::stream::{self, BoxStream, StreamExt};
 use quire_base::budget::Account;
 use quire_protocol::quota::QuotaKind;
@@ -62,7 +62,7 @@ struct WaitingFetch {
 /// The stream's sending half, which fetches and commits share.
 struct Responses<'a>(Mutex<&'a mut SendStream>);
 
-/// Serves the session until its stream ends.
+/// Serves the session until its stream ends, or its member's machine has been silent for the session timeout.
 pub(super) async fn serve(
     session: &Session,
     open: OpenShareSessionRequest,
@@ -71,6 +71,8 @@ pub(super) async fn serve(
 ) {
     session.connection.fit_send_window();
     let opened = share::open_session(&session.caller, &open.group, &open.member);
+    let wanted = Duration::from_millis(open.session_timeout_ms.into());
+    let timeout = (!wanted.is_zero()).then(|| share::session_timeout(&session.caller, &open.group, wanted));
     drop(open);
     rpc::count_request(session, "open_share_session", opened.as_ref().err());
 
@@ -90,7 +92,11 @@ pub(super) async fn serve(
                 lag_due: Instant::now(),
             };
             // The results of applied acknowledgements are still sent after the session has ended.
-            join(stream.run(), report_commits(session, pending, &responses)).await.0
+            tokio::select! {
+                (end, _) = join(stream.run(), report_commits(session, pending, &responses)) => end,
+                // A response may be half written, so no error can follow it.
+                Some(()) = OptionFuture::from(timeout.map(|time| session.connection.wait_for_silence(time))) => Err(StreamEnd::Gone),
+            }
         }
         Err(error) => Err(error.into()),
     };

@@ -480,7 +480,9 @@ impl World {
             }
             Operation::CommitOffsets(commit) => {
                 let (producer, number) = (attempt.sender.producer, enlisted.expect("groups always ask"));
-                let commit = TransactionalCommit { commit, producer, number, enlisted_after: since };
+                let transactional_id = attempt.sender.transactional_id.clone();
+                let commit =
+                    TransactionalCommit { commit, transactional_id, producer, number, enlisted_after: since };
                 self.pass_to_group(broker, id, group::Request::CommitInTransaction(commit))
             }
             other => unreachable!("{other:?} needs no enlistment"),

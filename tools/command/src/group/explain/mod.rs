@@ -408,7 +408,7 @@ fn check_removed_members(now: &Snapshot, findings: &mut Vec<Finding>) {
     for gone in now.removed.iter().filter(|gone| gone.ago < RECENT_EVENT_WINDOW && !is_back(gone)) {
         let why = match gone.kept_partitions {
             true => "it did not give up partitions in time",
-            false => "it sent no heartbeat for its whole session",
+            false => "its heartbeats stopped",
         };
         let (id, ago) = (short_member_id(&gone.id), time::format_elapsed(gone.ago));
         let todo = match now.group.members.is_empty() {

@@ -86,10 +86,7 @@ fn a_member_that_was_removed_is_named_until_it_is_back() {
     };
     let mut snapshot = snapshot(vec![member("a", &[0])], vec![]);
     snapshot.removed = vec![gone("long-ago", 4000), gone("a-0123456789", 20), gone("killed-0123", 12)];
-    assert_eq!(
-        problems(&snapshot),
-        ["member killed-0 was removed 12.0 s ago: it sent no heartbeat for its whole session"]
-    );
+    assert_eq!(problems(&snapshot), ["member killed-0 was removed 12.0 s ago: its heartbeats stopped"]);
 }
 
 #[test]

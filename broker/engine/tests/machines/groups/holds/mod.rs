@@ -139,7 +139,13 @@ fn a_reset_that_moves_nothing_keeps_the_undo_and_the_fence_of_the_one_before() {
     }
     let (producer, number) = transaction(1, 0, 1);
     let commit = kafka_commit(None, vec![offset(partition("a", 0), 51)]);
-    let late = TransactionalCommit { commit, producer, number, enlisted_after: rig.now.time };
+    let late = TransactionalCommit {
+        commit,
+        transactional_id: "t".into(),
+        producer,
+        number,
+        enlisted_after: rig.now.time,
+    };
     assert!(matches!(
         rig.request(Request::CommitInTransaction(late)),
         Err(CoordinatorError::StaleMemberEpoch { .. })

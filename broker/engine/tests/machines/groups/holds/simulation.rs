@@ -170,6 +170,7 @@ impl World {
                     self.transactions += 1;
                     let (producer, number) = transaction(self.transactions, 0, 1);
                     Request::CommitInTransaction(TransactionalCommit {
+                        transactional_id: "t".into(),
                         commit,
                         producer,
                         number,

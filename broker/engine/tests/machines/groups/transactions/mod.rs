@@ -43,7 +43,13 @@ pub fn send_commit(rig: &mut Rig, transaction: Transaction, commit: Commit) -> O
 }
 
 fn in_transaction((producer, number): Transaction, commit: Commit, enlisted_after: Time) -> Request {
-    Request::CommitInTransaction(TransactionalCommit { commit, producer, number, enlisted_after })
+    Request::CommitInTransaction(TransactionalCommit {
+        commit,
+        transactional_id: "t".into(),
+        producer,
+        number,
+        enlisted_after,
+    })
 }
 
 fn marker((producer, number): Transaction, outcome: TransactionOutcome) -> Request {

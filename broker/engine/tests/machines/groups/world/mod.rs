@@ -9,9 +9,9 @@ use std::time::Duration;
 use quire_engine::coordination::{self, AppendSerial, Command, Driver, LoadId, Now, RequestId};
 use quire_engine::group::coordinator::{GroupMachine, Input, Notice};
 use quire_engine::group::records::KeyValue;
-use quire_engine::group::request::{Commit, CommitOutcome, FetchOffsets, MemberRef};
+use quire_engine::group::request::{Commit, CommitOutcome, ConnectionId, FetchOffsets, Grace, MemberRef};
 use quire_engine::group::{
-    CoordinatorError, Generation, GroupSettings, Heartbeat, Partitions, Request, Response,
+    CoordinatorError, Generation, GroupSettings, Heartbeat, Partitions, RemovalReason, Request, Response,
 };
 use quire_engine::{SplitMix64, Time};
 use quire_protocol::{ErrorCode, LeaderEpoch, Offset, Timestamp, TopicPartition};
@@ -40,6 +40,7 @@ pub struct Coverage {
     pub not_confirmed: u64,
     pub taken_over: u64,
     pub removed: u64,
+    pub disconnected: u64,
     pub fenced: u64,
     pub committed: u64,
     pub stale: u64,
@@ -127,6 +128,18 @@ pub struct World {
 impl World {
     pub fn run(seed: u64) -> Result<Coverage, String> {
         let mut world = World::new(seed, false);
+        world.run_to_end()?;
+        world.check_healed()?;
+        Ok(world.coverage)
+    }
+
+    /// Like [`World::run`], with a grace for the dynamic members, whose connections close.
+    pub fn run_with_graces(seed: u64) -> Result<Coverage, String> {
+        let mut world = World::new(seed, false);
+        for client in world.clients.iter_mut().filter(|client| !client.is_static) {
+            let connection = ConnectionId((client.number as u64) << 32);
+            client.grace = Some(Grace { connection, duration: Duration::from_secs(2) });
+        }
         world.run_to_end()?;
         world.check_healed()?;
         Ok(world.coverage)
@@ -272,7 +285,11 @@ impl World {
                     self.check_response(id.0, &result)?;
                     self.respond(id.0, result);
                 }
-                Command::Notice(Notice::Removed { .. }) => self.coverage.removed += 1,
+                Command::Notice(Notice::Removed { why, .. }) => {
+                    self.coverage.removed += 1;
+                    self.coverage.disconnected += u64::from(why == RemovalReason::Disconnected);
+                }
+                Command::Notice(Notice::Abandoned(_)) => unreachable!("no member has a transaction"),
                 // Expected until more members have joined.
                 Command::Notice(Notice::Unassigned { .. })
                     if self.clients.iter().any(|client| client.reads_max.is_some()) => {}
@@ -512,6 +529,9 @@ impl World {
 
     fn disturb_client(&mut self) {
         let client = self.random.below(self.clients.len() as u64) as usize;
+        if let Some(closed) = self.clients[client].replace_connection() {
+            self.send(client, Request::Disconnected(closed));
+        }
         match self.random.below(5) {
             0 | 1 => {
                 let pause = self.random_millis(500, 15_000);
@@ -580,7 +600,7 @@ impl World {
     /// Processes records of the owned partitions and commits, sometimes a lower offset.
     fn process_and_commit(&mut self, number: usize) {
         let Some(member) = self.clients[number].membership.clone() else { return };
-        if self.clients[number].owned_partitions(self.now).is_none() || !self.chance(15) {
+        if self.clients[number].processed_partitions(self.now).is_none() || !self.chance(15) {
             return;
         }
         let mut offsets = Vec::new();
@@ -746,7 +766,7 @@ impl World {
         }
         self.coverage.taken_over += 1;
         for other in self.clients.iter().filter(|other| other.number != number) {
-            let owned = other.owned_partitions(self.now);
+            let owned = other.processed_partitions(self.now);
             if let Some(both) = owned.and_then(|owned| owned.intersection(added).next()) {
                 return Err(format!("{both} is client {number}'s, and still client {}'s", other.number));
             }
