@@ -62,17 +62,36 @@ test("the page of a group", async (t) => {
     assert.equal(plain(await page.getByRole("link", { name: "200" }).first().getAttribute("href")), "/topics/orders/records/2/200");
   });
 
+  await t.test("every form that deletes records names the group that has not read them", async () => {
+    const warning = (/** @type {string} */ text) => dialog.locator(".notice.warning", { hasText: text }).waitFor();
+    await page.getByRole("button", { name: "Delete group" }).click();
+    await warning("could then skip 3,050 unread records of orders");
+    await inspect(page, "group-delete");
+
+    await page.goto("/topics/orders/settings");
+    await page.getByLabel("Before").fill("300");
+    await page.getByRole("button", { name: "Preview the trim" }).click();
+    await warning("would lose 300 unread records of orders");
+    await inspect(page, "trim-unread");
+    await page.keyboard.press("Escape");
+    await page.getByRole("button", { name: "Delete the topic" }).click();
+    await warning("would lose 3,050 unread records of orders");
+    await inspect(page, "delete-unread");
+    await page.goto(address(GROUP));
+  });
+
   await t.test("a reset commits the offsets of its dry run, although the log has grown", async () => {
     await dryRun(page, "end", { topic: "orders", partitions: "1-2" });
     assert.deepEqual(await rows(page, "Dry run"),
       [["orders", "1", "200", "1,200", "skips 1,000"], ["orders", "2", "200", "1,250", "skips 1,050"]]);
     await dialog.getByText("The command can also skip").waitFor();
+    await dialog.getByText("would skip 2,050 unread records of orders").waitFor();
     await inspect(page, "group-reset");
     const command = await shownCommand(page);
     await produce(1, 5);
     await confirm(page);
     assert.deepEqual(await committed(), [200, 1200, 1250]);
-    await cluster.shell(command);
+    await cluster.shell(command.replace("group reset", "group reset --yes"));
     assert.deepEqual(await committed(), [200, 1205, 1250]);
   });
 
@@ -142,7 +161,7 @@ test("the page of a group", async (t) => {
     await page.getByText("101–107 of 107").waitFor();
     assert.deepEqual((await rows(page, "Partitions"))[6].slice(0, 6), ["orders", "2", "none", "0", "1,250", "1,250"]);
     await page.getByRole("button", { name: "Delete group" }).click();
-    await cluster.shell(await shownCommand(page));
+    await cluster.shell((await shownCommand(page)).replace("group delete", "group delete --yes"));
     await page.locator("main").getByText('no group "-/.."').waitFor();
     await page.getByRole("group", { name: "Partitions" }).waitFor({ state: "detached" });
     await page.locator("#group-topics option").first().waitFor({ state: "detached" });

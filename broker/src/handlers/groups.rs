@@ -11,8 +11,8 @@ use quire_engine::controller::Image;
 use quire_engine::group::description::{GroupDescription, GroupSummary};
 use quire_engine::group::records::{CommittedOffset, Protocol};
 use quire_engine::group::request::{
-    Commit, CommitOutcome, FetchOffsets, Heartbeat, HeartbeatResponse, HoldAction, HoldRequest, Request,
-    ResetOffsets, Response,
+    Commit, CommitOutcome, DeleteOffsets, DeleteOutcome, FetchOffsets, Heartbeat, HeartbeatResponse,
+    HoldAction, HoldRequest, Request, ResetOffsets, Response,
 };
 use quire_engine::group::{CoordinatorError, Generation, ShareRequest, ShareResponse};
 use quire_protocol::transaction::TransactionErrorKind;
@@ -370,6 +370,36 @@ pub(crate) async fn delete(caller: &Caller, group: &str) -> Result<()> {
             }
             Ok(())
         }
+        _ => Err(unexpected_response()),
+    }
+}
+
+/// Deletes a group's offsets in one topic, unless a member subscribes to that topic.
+pub(crate) async fn delete_offsets(caller: &Caller, group: &str, topic: TopicId) -> Result<()> {
+    let authorized = AuthorizedGroup::open(caller, GroupAction::Delete, group)?;
+    access::check_partition(caller, Operation::Read, TopicPartition { topic, partition: PartitionIndex(0) })?;
+    let description = authorized.description().await?;
+
+    let request = if description.summary.protocol == Protocol::Share {
+        Request::Share(ShareRequest::DeleteOffsets {
+            group: group.into(),
+            topics: vec![topic],
+            allows_members: true,
+        })
+    } else {
+        let partitions =
+            description.offsets.iter().map(|(id, _)| *id).filter(|id| id.topic == topic).collect();
+        Request::DeleteOffsets(DeleteOffsets { group: group.into(), partitions })
+    };
+    match authorized.send(request).await? {
+        Response::OffsetsDeleted(outcomes)
+            if outcomes.iter().any(|(_, it)| *it == DeleteOutcome::Subscribed) =>
+        {
+            let message =
+                format!("a member of group {group:?} subscribes to the topic; stop that member first");
+            Err(RequestError::new(ErrorCode::GroupNotEmpty, message))
+        }
+        Response::OffsetsDeleted(_) | Response::Share(ShareResponse::Deleted(_)) => Ok(()),
         _ => Err(unexpected_response()),
     }
 }

@@ -67,6 +67,7 @@ impl Admin {
         topics: &[TopicDescription],
         ages: &mut RecordAges,
     ) -> Vec<Vec<GroupProgress>> {
+        let ids: HashMap<_, _> = topics.iter().map(|topic| (topic.name.as_str(), topic.id)).collect();
         let topics: HashMap<_, _> = topics.iter().map(|topic| (topic.id, topic)).collect();
         let known_ages = std::mem::take(&mut ages.0);
         let mut lookups = Lookups::new();
@@ -74,7 +75,7 @@ impl Admin {
         let mut all = Vec::with_capacity(groups.len());
         for group in groups {
             let mut partitions = Vec::new();
-            for mut progress in all_partitions(&group.description, &topics) {
+            for mut progress in all_partitions(&group.description, &topics, &ids) {
                 let record = locate(&progress, &topics).map(|(leader, mut log)| {
                     let record = (progress.id, Offset(log.offset));
                     let age = known_ages.get(&record).filter(|_| log.offset < log.high_watermark);
@@ -186,13 +187,15 @@ impl Admin {
     }
 }
 
-/// Returns all partitions of the topics that the group has committed or reads, ordered by topic and partition.
+/// Returns all partitions of the topics that the group has committed or subscribes to, ordered by topic and partition.
 fn all_partitions(
     group: &GroupDescription,
     topics: &HashMap<TopicId, &TopicDescription>,
+    ids_by_name: &HashMap<&str, TopicId>,
 ) -> Vec<GroupProgress> {
     let mut progress = committed_or_assigned(group);
-    let ids = progress.keys().map(|id| id.topic).collect_set();
+    let subscribed = group.summary.topics.iter().filter_map(|name| ids_by_name.get(name.as_str()).copied());
+    let ids = progress.keys().map(|id| id.topic).chain(subscribed).collect_set();
     for topic in ids.iter().filter_map(|id| topics.get(id)) {
         for partition in &topic.partitions {
             let id = TopicPartition { topic: topic.id, partition: partition.partition };

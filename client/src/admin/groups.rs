@@ -137,6 +137,9 @@ pub struct MemberDetails {
     pub protocol: String,
     /// The regular expression that the member subscribes to. [`GroupMember::topics`] includes its matches.
     pub pattern: Option<String>,
+    /// Whether the member reports that it [starts at stored offsets](crate::GroupConsumerBuilder::start_offsets). Kafka's clients do not
+    /// report that.
+    pub has_own_offsets: bool,
 }
 
 /// A committed offset that a member moved back, usually because the log did not contain it.
@@ -374,7 +377,7 @@ impl Admin {
         }
     }
 
-    /// Returns a group's lag in each partition of the topics that it has committed or reads.
+    /// Returns a group's lag in each partition of the topics that it has committed or subscribes to.
     /// For a share group, see [`ShareGroupReport::subtract_finished`].
     ///
     /// # Errors
@@ -385,6 +388,15 @@ impl Admin {
         for known in progress.values() {
             by_topic.entry((known.id.topic, known.topic.clone())).or_default().push(known.id);
         }
+        // A classic group's leader may have assigned no partition of a new topic yet.
+        for name in &group.summary.topics {
+            if !by_topic.keys().any(|(_, known)| known == name)
+                && let Ok(topic) = self.client.metadata().topic(name).await
+            {
+                by_topic.insert((topic.id, name.clone()), Vec::new());
+            }
+        }
+
         for ((topic, name), mut ids) in by_topic {
             // Partitions without a commit or an owner have lag too.
             if let Ok(known) = self.client.metadata().topic(&name).await
@@ -471,6 +483,19 @@ impl Admin {
         match self.call_coordinator(name, "delete group", body).await? {
             response::Body::DeleteGroup(_) => Ok(()),
             _ => Err(wrong_response_error("delete group")),
+        }
+    }
+
+    /// Deletes a group's offsets in one topic. The group may have members that read other topics.
+    ///
+    /// # Errors
+    /// If there is no such group, a member subscribes to the topic, or the coordinator is unreachable.
+    pub async fn delete_group_offsets(&self, name: &str, topic: TopicId) -> Result<(), Error> {
+        let request =
+            control::DeleteOffsetsRequest { group: name.to_owned(), topic_id: topic.as_bytes().to_vec() };
+        match self.call_coordinator(name, "delete offsets", request::Body::DeleteOffsets(request)).await? {
+            response::Body::DeleteOffsets(_) => Ok(()),
+            _ => Err(wrong_response_error("delete offsets")),
         }
     }
 
@@ -695,7 +720,8 @@ pub(super) fn decode_report(answer: control::DescribeGroupResponse) -> Result<Gr
     let pause = group.pause.take().map(decode_pause);
     let details = |member: &control::GroupMember| {
         let pattern = Some(member.pattern.clone()).filter(|pattern| !pattern.is_empty());
-        (member.member.clone(), MemberDetails { protocol: member.protocol.clone(), pattern })
+        let has_own_offsets = member.has_own_offsets;
+        (member.member.clone(), MemberDetails { protocol: member.protocol.clone(), pattern, has_own_offsets })
     };
     let member_details = answer.members.iter().map(details).collect_map();
     let description = GroupDescription {

@@ -403,6 +403,15 @@ impl Admin {
         Ok(self.client.metadata().describe(name).await?.0.created_at_ms.map(Timestamp))
     }
 
+    /// Returns the ids of the clusters that have mirrored a topic. Only those clusters know how far they have copied it.
+    ///
+    /// # Errors
+    /// As [`Admin::describe_topic`].
+    #[doc(hidden)]
+    pub async fn topic_standbys(&self, name: &str) -> Result<Vec<String>, Error> {
+        Ok(self.client.metadata().describe(name).await?.0.standbys)
+    }
+
     /// Creates a token that lets one broker join the cluster within `age`.
     ///
     /// # Errors

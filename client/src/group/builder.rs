@@ -195,6 +195,7 @@ impl GroupConsumerBuilder {
                 session_timeout: None,
                 rebalance_timeout: Duration::from_secs(60),
                 reads_max,
+                has_own_offsets: false,
             },
             pattern: None,
             options: Options {
@@ -267,7 +268,8 @@ impl GroupConsumerBuilder {
     /// The member keeps sending heartbeats and reading its other partitions meanwhile. A failed lookup is logged and repeated; after
     /// the [retry timeout](GroupConsumerBuilder::retry_timeout) the consumer returns a fatal error. An offset beyond the log's end,
     /// and a truncation of records that were read, are fatal too. Offsets are still committed to
-    /// the group, so that its lag is visible, but `quire group reset` does not move a partition that has a stored offset.
+    /// the group, so that its lag is visible, but `quire group reset` does not move a partition that has a stored offset, and refuses
+    /// to reset the group while this member reads.
     ///
     /// ```no_run
     /// # use quire_client::{Offset, PartitionIndex};
@@ -289,6 +291,7 @@ impl GroupConsumerBuilder {
         F: Future<Output = Result<Option<Offset>, E>> + Send + 'static,
         E: fmt::Display,
     {
+        self.settings.has_own_offsets = true;
         self.start_offsets = Some(Arc::new(move |partition| {
             Box::pin(lookup.clone()(partition).map_err(|error| format!("{error:#}")))
         }));

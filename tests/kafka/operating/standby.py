@@ -73,7 +73,7 @@ class Pair:
         new = self.topics[0].new_name("report")
         if self.reports:
             terminal.must("topic", "delete", *self.reports, "--if-exists", "--yes", *self.random.choice([(), ("--purge",)]))
-            terminal.must("group", "delete", self.auditor, has_happened=lambda: not self.active.auditors())
+            terminal.must("group", "delete", self.auditor, "--yes", has_happened=lambda: not self.active.auditors())
         self.auditor = self.topics[0].new_name("auditor")
         terminal.must("group", "reset", self.auditor, "--topic", job.INPUT, "--to", "end")
         self.reports = [self.random.choice(self.reports), new] if self.reports else [new]
@@ -128,7 +128,7 @@ class Pair:
         terminal = self.standby.terminal
         for name in sorted(names & terminal.topic_ids().keys()):
             terminal.must("topic", "alter", name, "--config", "deletion.protection.enable=false")
-            terminal.must("topic", "delete", name, "--purge", "--if-exists")
+            terminal.must("topic", "delete", name, "--purge", "--if-exists", "--yes")
         terminal.must("mirror", "start", self.active.name, "--all")
 
     def fail_over_as_planned(self, running_job: Process) -> None:
@@ -204,7 +204,7 @@ class Pair:
                 topic.ledger.groups[group].fail_over(committed)
             # A chore expects only its own deletions.
             for id in terminal.deleted_ids(topic.name):
-                terminal.must("topic", "delete", id, "--purge", "--if-exists")
+                terminal.must("topic", "delete", id, "--purge", "--if-exists", "--yes")
         for service in self.topics[0].producers:
             service.launch(self.active.cluster)
 

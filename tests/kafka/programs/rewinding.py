@@ -54,7 +54,7 @@ def move_queue(quire: Quire, queue: Queue, delivered: Delivered) -> None:
     expect(6, 10)
     quire("group", "pause", queue.name)
     queue.side.produce(queue.name, numbered(10, 20))
-    quire("group", "reset", queue.name, "--shift", "+3", "--live")
+    quire("group", "reset", queue.name, "--shift", "+3", "--live", "--yes")
     quire("group", "resume", queue.name)
     expect(13, 20)
     quire("group", "reset", queue.name, "--undo", "--live")

@@ -88,7 +88,7 @@ async fn a_deleted_topic_without_a_leader_gets_its_marker_unless_it_is_purged() 
     }
     operator.node(stopped.0.into()).terminate().await?;
     for name in topics {
-        operator.run(&format!("topic delete {name}")).await?;
+        operator.run(&format!("topic delete {name} --yes")).await?;
     }
 
     let repair = async {

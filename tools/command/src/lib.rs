@@ -2,7 +2,8 @@
 //! terminal [`output`], and a [`failure`] with its exit code. This crate defines no command.
 //!
 //! It also holds the explanations and plans that the command line and the console share: [`cluster`], [`topic`], [`group`],
-//! [`record`], [`schema`], [`replay`], [`mirror`], [`transaction`] and [`audit`].
+//! [`record`], [`schema`], [`replay`], [`mirror`], [`transaction`] and [`audit`]. [`needs`] says who still needs the records
+//! that a change would delete or skip.
 #![forbid(unsafe_code)]
 
 pub mod access_preview;
@@ -20,6 +21,7 @@ pub mod input_kind;
 pub mod interface;
 pub mod local;
 pub mod mirror;
+pub mod needs;
 pub mod offset_list;
 pub mod output;
 pub mod partitioner;

@@ -9,6 +9,7 @@ use axum::routing::{MethodRouter, post};
 use maud::{Html, ToHtml, html};
 use quire_base::tasks::spawn;
 use quire_command::failure::Failure;
+use quire_command::needs::Needs;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -110,6 +111,14 @@ pub fn button<C: Change>(context: &Context, change: &C, label: impl ToHtml) -> H
         @if context.allows_changes() {
             button type="button" hx-post={ (C::PATH) "?" (encode(change)) } hx-target="#dialog-body" { (label) }
         }
+    }
+}
+
+/// Renders who still needs the records that a change deletes or skips.
+pub fn render_needs(needs: &Needs) -> Html {
+    html! {
+        @for warning in &needs.warnings { p.notice.warning { "warning: " (view::text(warning)) } }
+        @for note in &needs.notes { p.notice { (view::text(note)) } }
     }
 }
 

@@ -124,7 +124,7 @@ fn a_share_group_is_created_reset_and_deleted() {
     };
     assert!(warning("mailers").contains("does not apply to 1 partition that the group has started"));
     assert_eq!(warning("new") + &warning("billing"), "");
-    home.stdout(&words("group delete mailers"));
+    home.stdout(&words("group delete mailers --yes"));
     assert_eq!(home.json(&words("group list --json")).len(), 1);
 }
 
@@ -171,7 +171,7 @@ fn group_resumes_resets_and_is_deleted() {
     let again = home.stdout(&["consume", "flights", "--group", "billing", "-n", "1", "--format", "%o\\n"]);
     assert!(!again.is_empty());
 
-    assert_eq!(home.stdout(&["group", "delete", "billing"]), "deleted group billing\n");
+    assert_eq!(home.stdout(&["group", "delete", "billing", "--yes"]), "deleted group billing\n");
     let gone = home.expect_failure(&["group", "describe", "billing"], 1);
     assert!(gone.contains("(UNKNOWN_GROUP, not retriable)") && gone.contains("quire group list"), "{gone}");
 }
@@ -242,7 +242,7 @@ fn new_group_has_lag_and_shift_needs_committed_offsets() {
     assert!(moved.contains("! 5 is beyond the end"), "{moved}");
     let partitions = home.json(&["group", "describe", "made", "--json"])[0]["partitions"].clone();
     assert_eq!((&partitions[0]["committed"], &partitions[1]["committed"]), (&5.into(), &0.into()));
-    let deleted = home.stdout(&["group", "delete", "made", "sp ace"]);
+    let deleted = home.stdout(&["group", "delete", "made", "sp ace", "--yes"]);
     assert_eq!(deleted, "deleted group made\ndeleted group sp ace\n");
 }
 

@@ -358,7 +358,7 @@ fn join_and_sync(stream: &TcpStream, member: &str) -> (String, Vec<u8>) {
 
 #[test]
 #[ignore = "slow; the gate runs it in cli-tests"]
-fn a_live_reset_warns_if_no_member_fetches_the_new_offsets() {
+fn a_live_reset_fails_if_no_member_fetches_the_new_offsets() {
     let dev = Dev::with_partitions("t", "1");
     dev.home.run_with_stdin(&words("produce t"), numbered(0..10));
     dev.home.stdout(&words("group reset g --topic t --to 10 --yes"));
@@ -367,16 +367,16 @@ fn a_live_reset_warns_if_no_member_fetches_the_new_offsets() {
 
     let home = &dev.home;
     let notes = std::thread::scope(|scope| {
-        let reset = scope.spawn(|| home.output(&words("group reset g --to 4 --live --yes"), 0).1);
+        let reset = scope.spawn(|| home.output(&words("group reset g --to 4 --live --yes"), 1).1);
         block_until("the reset ends", || {
             if round_trip(&stream, 12, &[&heartbeat]) != [0, 0] {
                 heartbeat = join_and_sync(&stream, &member).1;
             }
             reset.is_finished()
         });
-        reset.join().expect("the command succeeds")
+        reset.join().expect("the command fails")
     });
-    assert!(notes.contains("warning: the offsets are written, but no member has fetched"), "{notes}");
+    assert!(notes.contains("the offsets are written, but no member has fetched"), "{notes}");
     assert!(!notes.contains("continues from the new offsets"), "{notes}");
 }
 

@@ -39,6 +39,7 @@ mod leaks;
 mod links;
 mod logs;
 mod mirrors;
+mod needs;
 mod offset_lists;
 mod operations;
 mod outages;

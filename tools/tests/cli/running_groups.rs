@@ -64,7 +64,10 @@ fn a_running_member_replays_pauses_skips_and_undoes() {
     let findings = dev.home.json(&words("group explain billing --json")).remove(0)["findings"].clone();
     assert_eq!(findings.as_array().map(Vec::len), Some(1), "a paused group is not stuck: {findings}");
     assert!(
-        dev.home.output(&words("group reset billing --shift +2 --live"), 0).1.contains("when it is resumed")
+        dev.home
+            .output(&words("group reset billing --shift +2 --live --yes"), 0)
+            .1
+            .contains("when it is resumed")
     );
     assert_eq!(
         dev.home.json(&words("group resume billing --json")),
@@ -102,11 +105,27 @@ fn the_command_names_a_member_that_does_not_respond_and_the_reset_ends_without_i
 
 #[test]
 fn explain_shows_the_first_uncommitted_record_and_the_command_that_skips_it() {
-    let (dev, member) = running_group(" --session-timeout 10m");
-    member.signal(Signal::STOP);
+    let dev = Dev::with_partitions("orders", "1");
+    produce(&dev, 0..10);
+    let mut dead = dev.home.spawn(&words("consume orders --group dead --follow --session-timeout 10m"));
+    expect_records(&mut dead, 0..10);
+    block_until("the member has committed", || {
+        dev.home.json(&words("group describe dead --json"))[0]["partitions"][0]["committed"] == 10
+    });
+    dead.signal(Signal::STOP);
+
+    // This member sends heartbeats, and hangs on its first record.
+    dev.home.stdout(&words("group reset billing --topic orders --to 10"));
     produce(&dev, 10..13);
+    let (runtime, client) = dev.connect();
+    let group = client.consumer().group("billing").topics(["orders"]);
+    let mut member = runtime.block_on(group.start()).expect("it starts");
+    runtime.block_on(member.next()).expect("a record");
+
     let explain = || dev.home.stdout(&words("group explain billing"));
     block_until("the partition has stalled", || explain().contains("skip it: quire "));
+    let of_dead = dev.home.stdout(&words("group explain dead"));
+    assert!(of_dead.contains("has sent no heartbeat") && !of_dead.contains("skip"), "{of_dead}");
     let report = explain();
     assert!(!report.contains("librdkafka"), "{report}");
     for part in ["first uncommitted record has offset 10", "value \"10\"", "may have paused the partition"] {
@@ -116,7 +135,39 @@ fn explain_shows_the_first_uncommitted_record_and_the_command_that_skips_it() {
         report.lines().find_map(|line| line.split_once("skip it: quire ")).expect("it has a command").1;
     dev.home.expect_failure(&words(&format!("{command} --timeout 1s")), 1);
     assert!(!explain().contains("skip it"), "the reset is under way");
-    assert!(command.ends_with("--partition 0 --to 11 --forward-only --live"), "{command}");
+    assert!(command.ends_with("--partition 0 --to 11 --forward-only --live --yes"), "{command}");
+}
+
+#[test]
+fn a_topic_that_the_group_has_left_is_no_lag_and_its_offsets_can_be_deleted() {
+    for kind in ["--group", "--share-group"] {
+        let dev = Dev::with_partitions("orders", "1");
+        dev.create_topic("old", "1");
+        dev.home.run_with_stdin(&words("produce old"), numbered(0..5));
+        dev.home.stdout(&words(&format!("consume old {kind} billing -n 5")));
+        dev.home.run_with_stdin(&words("produce old"), numbered(5..8));
+        produce(&dev, 0..1);
+        let mut member = dev.home.spawn(&words(&format!("consume orders {kind} billing --follow")));
+        expect_records(&mut member, 0..1);
+
+        let describe = || dev.home.json(&words("group describe billing --json")).remove(0);
+        block_until("the group has no lag", || describe()["lag"] == 0);
+        assert_eq!(describe()["partitions"][1]["lag"], 3, "{kind}");
+        let explained = dev.home.stdout(&words("group explain billing"));
+        assert!(explained.contains("no member subscribes to old"), "{explained}");
+
+        let refusal = dev.home.expect_failure(&words("group delete billing --topic orders --yes"), 1);
+        assert!(refusal.contains("subscribes to orders"), "{refusal}");
+        let advice =
+            explained.lines().find_map(|line| line.split_once("needs: quire ")).expect("a command").1;
+        assert!(dev.home.expect_failure(&words(advice), 1).contains("--yes"));
+        for topics in [json!(["old"]), json!([])] {
+            assert_eq!(dev.home.json(&words(&format!("{advice} --yes --json")))[0]["topics"], topics);
+        }
+        assert_eq!(describe()["partitions"].as_array().map(Vec::len), Some(1));
+        produce(&dev, 1..2);
+        expect_records(&mut member, 1..2);
+    }
 }
 
 #[test]
@@ -124,7 +175,7 @@ fn a_forward_reset_can_be_repeated_and_never_rewinds() {
     let dev = Dev::with_partitions("orders", "1");
     produce(&dev, 0..10);
     dev.home.stdout(&words("group reset billing --topic orders --to 5"));
-    for flags in ["--to 6 --live", "--to 6 --live", "--to 2"] {
+    for flags in ["--to 6 --live --yes", "--to 6 --live", "--to 2"] {
         dev.home.stdout(&words(&format!("group reset billing --forward-only {flags}")));
         assert_eq!(committed(&dev), 6, "{flags}");
     }
@@ -226,7 +277,7 @@ fn an_undo_restores_the_offsets_of_a_stopped_group_and_can_be_undone() {
     let planned = dev.home.json(&words("group reset billing --undo --dry-run --json"));
     assert_eq!(Vec::from_iter(planned.iter().map(|it| it["to"].as_u64())), [Some(7), None]);
     let refusal = dev.home.expect_failure(&words("group reset billing --undo"), 1);
-    assert!(refusal.contains("skips 7 records") && refusal.contains("--yes"), "{refusal}");
+    assert!(refusal.contains("would skip 7 unread records") && refusal.contains("--yes"), "{refusal}");
     assert_eq!(offsets("group reset billing --undo --yes"), json!([7, null]));
     assert_eq!(offsets("group reset billing --undo"), json!([0, 0]));
     dev.home.stdout(&words("topic trim orders --partition 0 --before 8 --yes"));
@@ -249,7 +300,7 @@ fn an_undo_keeps_the_part_of_a_deleted_topic_for_its_undeletion() {
     notes("produce orders one");
     notes("produce refunds one");
     notes("group reset billing --topic orders --topic refunds --to beginning");
-    notes("group reset billing --to end");
+    notes("group reset billing --to end --yes");
     notes("topic delete refunds --yes");
 
     let undone = notes("group reset billing --undo");
@@ -259,7 +310,7 @@ fn an_undo_keeps_the_part_of_a_deleted_topic_for_its_undeletion() {
     assert_eq!(planned("group reset billing --undo"), [json!(["refunds", 1, 0])]);
     notes("group reset billing --undo");
     let repeated = notes("group reset billing --undo --dry-run");
-    assert!(repeated.contains("warning: this undo skips 1 record"), "{repeated}");
+    assert!(repeated.contains("warning: group billing would skip 1 unread record"), "{repeated}");
 }
 
 #[test]
@@ -285,7 +336,7 @@ fn a_change_needs_the_permissions_of_a_reset() {
 fn a_change_of_a_group_without_members_names_the_consumers_that_do_not_follow() {
     let (dev, _member) = running_group("");
     dev.home.stdout(&words("group reset flink --topic orders --to 2 --yes"));
-    for command in ["reset --to 4 --live", "pause"] {
+    for command in ["reset --to 1 --live", "pause"] {
         let has_note = |group| {
             let (_, notes) = dev.home.output(&words(&format!("group {command} {group}")), 0);
             notes.contains("assign partitions to themselves")

@@ -101,6 +101,8 @@ fn hidden_topics_reach_the_start_the_status_and_both_promotions() {
 fn a_purge_names_the_standby_which_can_still_undelete_the_topic() {
     let (primary, mut standby) = start_pair(&["customers"], "--all");
     standby.broker = None;
+    let (_, notes) = primary.output("topic trim customers --before end --dry-run", 0);
+    assert_contains(&notes, &["warning: cluster ", "has mirrored customers"]);
     let (report, notes) = primary.output("topic delete customers t --purge --yes", 0);
     assert_contains(&(report + &notes), &["the standby cluster", "quire topic delete customers --purge"]);
     standby.resume();

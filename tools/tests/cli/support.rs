@@ -288,6 +288,15 @@ impl Dev {
         dev
     }
 
+    /// Connects a client of the Rust library, with a runtime for its requests.
+    pub fn connect(&self) -> (tokio::runtime::Runtime, quire_client::Client) {
+        let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+        let profile =
+            quire_client::Profile::load_file(&self.home.path().join("config/quire/profiles/dev.toml"));
+        let client = runtime.block_on(quire_client::Client::connect_with(profile.expect("it exists")));
+        (runtime, client.expect("it connects"))
+    }
+
     pub fn create_topic(&self, name: &str, partitions: &str) {
         self.home.stdout(&["topic", "create", name, "--partitions", partitions]);
     }

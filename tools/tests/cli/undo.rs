@@ -60,6 +60,8 @@ fn a_deletion_names_the_consumers_that_keep_their_positions() {
         member
     });
 
+    // Without unread records, only the sink is a reason to ask.
+    dev.home.stdout(&words("topic trim t --before end --yes"));
     let preview = read_all(Browser::sign_in(&dev).send("POST", "/changes/delete-topic", "topic=t"));
     let refusal = dev.home.expect_failure(&words("topic delete t"), 1);
     assert!(refusal.contains("--yes"), "{refusal}");
@@ -73,7 +75,7 @@ fn a_deletion_names_the_consumers_that_keep_their_positions() {
 fn the_advice_for_a_taken_name_brings_back_every_record_once() {
     let dev = Dev::start();
     fill(&dev);
-    dev.home.stdout(&words("topic delete t"));
+    dev.home.stdout(&words("topic delete t --yes"));
     dev.create_topic("t", "2");
     dev.home.run_with_stdin(&words("produce t --partition 1"), numbered(10..15));
 
@@ -83,7 +85,7 @@ fn the_advice_for_a_taken_name_brings_back_every_record_once() {
     assert!(report.contains("assign their own partitions keep their positions"), "{report}");
     paste_twice(&dev, &report, "quire replay");
     assert_eq!(dev.home.stdout(&words("consume t")), numbered(0..15));
-    assert!(dev.home.output(&words("topic delete t --purge"), 0).1.contains("topic t-set-aside-"));
+    assert!(dev.home.output(&words("topic delete t --purge --yes"), 0).1.contains("topic t-set-aside-"));
 }
 
 #[test]
@@ -107,7 +109,7 @@ fn the_advised_replay_works_if_the_keys_follow_no_partitioner_and_the_partition_
 fn the_console_judges_a_groups_offsets_after_the_undeletion_has_moved_it() {
     let dev = Dev::start();
     fill(&dev);
-    dev.home.stdout(&words("topic delete t"));
+    dev.home.stdout(&words("topic delete t --yes"));
     dev.create_topic("t", "1");
     dev.home.stdout(&words("produce t new"));
     let mut member = dev.home.spawn(&words("consume t --follow --group late"));
@@ -126,7 +128,7 @@ fn a_deletion_gives_its_size_and_a_purge_that_spares_a_newer_topic() {
     fill(&dev);
     let topics = dev.home.json(&words("topic list --json"));
     let size = topics.iter().find(|topic| topic["name"] == "t").expect("it is listed")["size_bytes"].clone();
-    let notes = dev.home.output(&words("topic delete t"), 0).1;
+    let notes = dev.home.output(&words("topic delete t --yes"), 0).1;
     let listed = dev.home.json(&words("topic list --deleted --json")).remove(0);
     assert_eq!((&listed["records"], &listed["size_bytes"]), (&json!(10), &size));
 
@@ -144,7 +146,7 @@ fn advice_names_the_profile_of_its_command() {
     // This home has no default profile.
     let elsewhere = Dev { home: Home::new(), ..dev };
     for advice in ["topic undelete", "--purge"] {
-        let notes = elsewhere.home.output(&words(&format!("topic delete t {flag}")), 0).1;
+        let notes = elsewhere.home.output(&words(&format!("topic delete t --yes {flag}")), 0).1;
         paste_twice(&elsewhere, &notes, advice);
     }
     assert!(dev.home.json(&words("topic list --deleted --json")).is_empty());
@@ -161,7 +163,7 @@ fn a_purge_of_a_restored_topic_names_the_lost_clusters_folder_and_a_prune_erases
     let dev = start(&bucket);
     dev.home.stdout(&restore(&bucket, &[]));
 
-    let notes = dev.home.output(&words("topic delete t --purge"), 0).1;
+    let notes = dev.home.output(&words("topic delete t --purge --yes"), 0).1;
     paste_twice(&dev, &notes, &lost_id);
     block_until("the records are erased", || {
         bucket.stdout_unchecked(&["archive", "prune", path(bucket.path()), "--cluster", &lost_id, "--yes"]);
@@ -177,7 +179,9 @@ fn a_deleted_topic_returns_after_a_restart_with_its_settings_and_groups() {
     fill(&dev);
     dev.home.stdout(&words("topic alter t --config retention.ms=30d"));
     let id = dev.home.json(&words("topic describe t --json"))[0]["id"].as_str().expect("an id").to_owned();
-    assert!(dev.home.output(&words("topic delete t"), 0).1.contains("within 1 d: quire topic undelete t"));
+    assert!(
+        dev.home.output(&words("topic delete t --yes"), 0).1.contains("within 1 d: quire topic undelete t")
+    );
     assert!(
         dev.home
             .expect_failure(&words("topic describe t"), 1)
@@ -204,7 +208,7 @@ fn a_deleted_topic_returns_after_a_restart_with_its_settings_and_groups() {
         (numbered(0..11), String::new())
     );
 
-    home.stdout(&words("topic delete old"));
+    home.stdout(&words("topic delete old --yes"));
     assert!(has_log(data.path(), &id));
     home.stdout(&words("topic delete old --purge"));
     block_until("the files are erased", || !has_log(data.path(), &id));
@@ -252,7 +256,8 @@ fn a_lower_retention_names_the_records_that_it_deletes_and_asks_at_a_terminal() 
     assert!(dev.home.stdout(&words("topic describe t")).contains("retention 1d"));
     assert!(dev.home.expect_failure(&words("topic alter t --config retention.ms=7"), 1).contains("--yes"));
     let warning = dev.home.output(&words("topic alter t --config retention.ms=7 --yes"), 0).1;
-    assert!(warning.contains("deletes about 12 records of t; group g has not read 8 of them"), "{warning}");
+    assert!(warning.contains("deletes about 12 records of t"), "{warning}");
+    assert!(warning.contains("group g would lose 8 unread records of t"), "{warning}");
 }
 
 #[test]
@@ -279,7 +284,7 @@ fn a_topic_is_restored_to_before_a_mistake_in_the_running_cluster_and_in_a_new_o
     assert!(home.stdout(&words("topic describe before")).contains("retention forever"));
     home.run_with_stdin(&words("produce before"), numbered(10..11));
     assert_eq!(home.stdout(&words("consume before")), numbered(0..11));
-    home.stdout(&words("topic delete t"));
+    home.stdout(&words("topic delete t --yes"));
     checkpoint(&dev);
     home.stdout(&restore(&bucket, &["--topic", "t", "--at", &before]));
     assert_eq!(home.stdout(&words("consume t --group g -n 6")), numbered(4..10));
@@ -347,9 +352,9 @@ fn a_purge_erases_a_deleted_topic_from_the_bucket() {
     let dev = start(&bucket);
     fill(&dev);
     let before = checkpoint(&dev);
-    dev.home.stdout(&words("topic delete t"));
+    dev.home.stdout(&words("topic delete t --yes"));
     dev.home.stdout(&words("topic undelete t"));
-    dev.home.stdout(&words("topic delete t"));
+    dev.home.stdout(&words("topic delete t --yes"));
     assert_eq!(
         dev.home.json(&restore(&bucket, &["--dry-run", "--json", "--at", &before]))[0]["plan"][0]["last_offset"],
         9
@@ -426,7 +431,7 @@ fn a_copy_of_the_cluster_deletes_nothing_and_both_report_it() {
     dev.stop();
     copy_all(original.path(), copy.path()).expect("it is copied");
     let (production, staging, objects) = (start(&original), start(&copy), frames(&bucket));
-    staging.home.stdout(&words("topic delete t --purge"));
+    staging.home.stdout(&words("topic delete t --purge --yes"));
     for dev in [&production, &staging] {
         block_until("the other cluster is reported", || {
             dev.home
@@ -497,7 +502,7 @@ fn prune_after_a_deletion(was_pruned_before: bool) {
     if was_pruned_before {
         bucket.stdout(&prune);
     }
-    restored.home.stdout(&words("topic delete t"));
+    restored.home.stdout(&words("topic delete t --yes"));
     let mut expired = catalogs(&bucket);
     expired.retain(|file| !path(file).contains(&lost_id));
     checkpoint(&restored);
@@ -562,13 +567,13 @@ fn a_second_reset_prints_the_way_back_from_the_first() {
     let dev = Dev::start();
     fill(&dev);
     let reset = |flags: &str| dev.home.output(&words(&format!("group reset g {flags}")), 0).1;
-    assert!(!reset("--to 8").contains("warning"));
+    assert!(!reset("--to 8 --yes").contains("an undo no longer"));
     assert!(!reset("--to 8").contains("warning"), "a reset that moves nothing replaces nothing");
 
     let notes = reset("--to 2");
     assert!(notes.contains("an undo no longer takes back the reset that admin made"), "{notes}");
     let advised =
         notes.lines().find_map(|line| line.split_once("before it: quire group reset g ")).expect("advice").1;
-    reset(advised);
+    reset(&format!("{advised} --yes"));
     assert_eq!(dev.home.stdout(&words("consume t --group g -n 6")), numbered(4..10));
 }

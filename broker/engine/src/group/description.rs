@@ -57,7 +57,7 @@ pub struct GroupOffsets {
     pub members: usize,
     /// The principal that has paused the group.
     pub paused_by: Option<Arc<str>>,
-    /// The group's committed offsets, or a share group's start offsets.
+    /// The group's committed offsets, or a share group's start offsets. They omit the topics that its members have left.
     pub offsets: Vec<(TopicPartition, Offset)>,
     /// The partitions of subscribed topics that have no such offset.
     pub uncommitted: Vec<TopicPartition>,
@@ -127,6 +127,8 @@ pub struct MemberDescription {
     pub state: MemberState,
     /// The time since its last heartbeat, or since this coordinator loaded the group.
     pub silent_for: Option<Duration>,
+    /// Whether the member's heartbeats say that its program stores its offsets.
+    pub has_own_offsets: bool,
     /// The protocol data of a classic member; `None` for a native member.
     pub classic: Option<ClassicDescription>,
 }
@@ -228,6 +230,12 @@ impl Groups {
     pub fn committed_offsets(&self, limit: usize) -> Vec<GroupOffsets> {
         let mut left = limit;
         let positions = self.groups.iter().take(limit).map(|(id, group)| {
+            // Without members, the group's subscription is unknown, so every topic counts.
+            let names = group.subscribed_names();
+            let ids =
+                names.iter().filter_map(|name| self.topics.by_name(name)).map(|topic| topic.id).collect_set();
+            let is_read = |(id, _): &(TopicPartition, Offset)| names.is_empty() || ids.contains(&id.topic);
+
             // A standby's groups have their members at the source, and must not raise alerts here.
             let own = group.offsets.iter().filter(|(id, it)| !self.follows_source(id, it));
             let shares = || group.shares.iter().take(left);
@@ -238,12 +246,15 @@ impl Groups {
                 let sum = given_up.entry(id.topic).or_default();
                 *sum = sum.iter().copied().chain(share.given_up).reduce(GivenUp::plus);
             }
-            let offsets: Vec<_> =
-                own.filter_map(|(id, it)| Some((*id, it.position()?))).chain(starts).take(left).collect();
+            let offsets: Vec<_> = own
+                .filter_map(|(id, it)| Some((*id, it.position()?)))
+                .chain(starts)
+                .filter(is_read)
+                .take(left)
+                .collect();
             let commits = group.offsets.iter().take(left).map(|(_, it)| it.committed_at);
             let committed_at =
                 commits.chain(shares().map(|(_, it)| it.written_at)).max().unwrap_or(Timestamp::NONE);
-            let names = group.subscribed_names();
             let subscribed = names
                 .iter()
                 .filter_map(|name| self.topics.by_name(name))
@@ -353,6 +364,7 @@ impl Group {
             target: self.target_assignment(member).clone(),
             state: self.member_state(member),
             silent_for: None,
+            has_own_offsets: self.has_own_offsets(member),
             classic,
         }
     }
@@ -391,6 +403,7 @@ impl Group {
             assigned,
             state: if is_stable { MemberState::Stable } else { MemberState::Behind },
             silent_for: None,
+            has_own_offsets: false,
             classic: Some(ClassicDescription {
                 metadata: member.metadata(&protocol.protocol).cloned().unwrap_or_default(),
                 assignment,

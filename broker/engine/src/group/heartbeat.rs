@@ -62,7 +62,7 @@ impl Groups {
         let needs_reassignment = before.as_ref().is_none_or(|before| before.needs_reassignment_for(&record));
         change.put_member(&request.member, before, record);
         // A predecessor may have had another read limit.
-        let has_new_limit = change.update_reads_max(&request) || predecessor.is_some();
+        let has_new_limit = change.update_unlogged(&request) || predecessor.is_some();
         if needs_reassignment || replaces_classic || has_new_limit && change.has_outdated_targets() {
             change.start_generation();
         }
@@ -209,7 +209,7 @@ impl Groups {
                 change.start_generation();
             }
         }
-        if change.update_reads_max(&request) && change.has_outdated_targets() {
+        if change.update_unlogged(&request) && change.has_outdated_targets() {
             change.start_generation();
         }
         change.reconcile(&request.member, has_revoked);
@@ -288,9 +288,12 @@ impl GroupUpdate<'_> {
         }
     }
 
-    /// Stores a member's read limit. Returns whether that may require a new assignment.
-    fn update_reads_max(&mut self, request: &Heartbeat) -> bool {
+    /// Stores a member's read limit, and whether it has its own offsets. Returns whether that may require a new assignment.
+    fn update_unlogged(&mut self, request: &Heartbeat) -> bool {
         let group = self.groups.groups.get_mut(&self.id).expect("it has a member");
+        if request.has_own_offsets {
+            group.mark_own_offsets(&request.member);
+        }
         let given = request.reads_max.map_or(limits::GROUP_MEMBER_READS_DEFAULT, |max| max.max(1) as usize);
         group.set_read_limit(&request.member, given)
     }

@@ -116,6 +116,8 @@ pub struct Heartbeat {
     /// The read limit: how many partitions of one broker the member can read at once. `None`:
     /// [`GROUP_MEMBER_READS_DEFAULT`](quire_protocol::limits::GROUP_MEMBER_READS_DEFAULT).
     pub reads_max: Option<u32>,
+    /// Whether the member starts at offsets that its program stores, so that a reset does not move it.
+    pub has_own_offsets: bool,
     /// The preferred assignor. The majority of members decides. A native member sets it only together with `topics`.
     /// For other members `None` means as before.
     pub assignor: Option<Assignor>,

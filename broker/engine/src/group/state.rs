@@ -39,7 +39,8 @@ static NO_NATIVE_MEMBERS: NativeMembers = NativeMembers {
     held: 0,
     progress: BTreeMap::new(),
     subscribed: SubscribedTopics::new(),
-    reads_max: MemberReadLimits(BTreeMap::new()),
+    reads_max: Unlogged(BTreeMap::new()),
+    with_own_offsets: Unlogged(BTreeSet::new()),
 };
 static NO_CLASSIC_MEMBERS: ClassicMembers = ClassicMembers::new();
 
@@ -107,7 +108,10 @@ pub(super) struct NativeMembers {
     /// The number of members in each state, so that no heartbeat has to visit the others.
     progress: BTreeMap<MemberProgress, usize>,
     pub(super) subscribed: SubscribedTopics,
-    reads_max: MemberReadLimits,
+    /// Each member's read limit: how many partitions of one broker it can read at once.
+    reads_max: Unlogged<BTreeMap<Arc<str>, usize>>,
+    /// The members whose programs store their offsets.
+    with_own_offsets: Unlogged<BTreeSet<Arc<str>>>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -118,18 +122,17 @@ enum MemberProgress {
     Away,
 }
 
-/// Each member's read limit: how many partitions of one broker it can read at once. Heartbeats carry it and
-/// the log does not, so comparisons of groups ignore it.
+/// State that heartbeats carry and the log does not, so comparisons of groups ignore it.
 #[derive(Debug, Clone, Default)]
-struct MemberReadLimits(BTreeMap<Arc<str>, usize>);
+struct Unlogged<T>(T);
 
-impl PartialEq for MemberReadLimits {
-    fn eq(&self, _: &MemberReadLimits) -> bool {
+impl<T> PartialEq for Unlogged<T> {
+    fn eq(&self, _: &Unlogged<T>) -> bool {
         true
     }
 }
 
-impl Eq for MemberReadLimits {}
+impl<T> Eq for Unlogged<T> {}
 
 impl MemberProgress {
     fn is_settled_in(self, generation: Generation) -> bool {
@@ -270,6 +273,7 @@ impl Group {
                 }
                 None => {
                     native.reads_max.0.remove(member);
+                    native.with_own_offsets.0.remove(member);
                     native.members.remove(member)
                 }
             };
@@ -451,6 +455,16 @@ impl Group {
         }
         let assumed = || limits::GROUP_MEMBER_READS_DEFAULT.max(self.target_assignment(member).len());
         self.native().reads_max.0.get(member).copied().unwrap_or_else(assumed)
+    }
+
+    pub(super) fn has_own_offsets(&self, member: &str) -> bool {
+        self.native().with_own_offsets.0.contains(member)
+    }
+
+    pub(super) fn mark_own_offsets(&mut self, member: &Arc<str>) {
+        if let GroupKind::Native(native) | GroupKind::Mixed(native, _) = &mut self.kind {
+            native.with_own_offsets.0.insert(member.clone());
+        }
     }
 
     /// Returns whether the limit has changed, and the member's target may be at the old or the new one.

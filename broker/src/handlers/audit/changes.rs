@@ -226,7 +226,7 @@ pub(super) fn of_group(context: &Context, request: &group::Request) -> Option<Ev
             let event = Event::change("group.reset").on(group).with_list("offsets", starts);
             Some(event.with_list("deleted", forget.iter().map(|id| image.partition_name(*id))))
         }
-        group::Request::Share(ShareRequest::DeleteOffsets { group, topics }) => {
+        group::Request::Share(ShareRequest::DeleteOffsets { group, topics, .. }) => {
             let (event, image) = (Event::change("group.delete-offsets").on(group), context.image());
             let names: Vec<_> =
                 topics.iter().filter_map(|id| Some(image.topic(*id)?.name.to_string())).collect();

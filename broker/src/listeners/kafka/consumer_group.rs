@@ -149,6 +149,7 @@ fn decode_heartbeat(
         topics: names.map(|names| names.iter().map(|name| text(name)).collect()),
         // One fetch reads any number of partitions.
         reads_max: Some(limits::GROUP_PARTITIONS_MAX as u32),
+        has_own_offsets: false,
         assignor,
         owned: request
             .topic_partitions

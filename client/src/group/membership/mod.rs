@@ -57,6 +57,8 @@ pub(crate) struct Settings {
     pub rebalance_timeout: Duration,
     /// How many partitions of one broker the member can read at once.
     pub reads_max: usize,
+    /// Whether the program stores its offsets, so that a reset does not move the member.
+    pub has_own_offsets: bool,
 }
 
 impl Settings {
@@ -600,6 +602,7 @@ impl Membership {
             grace_ms: settings.grace().map_or(0, |grace| grace.as_micros().div_ceil(1000) as u32),
             reads_max: (settings.reads_max != limits::GROUP_MEMBER_READS_DEFAULT)
                 .then_some(settings.reads_max as u32),
+            has_own_offsets: settings.has_own_offsets,
             ..GroupHeartbeatRequest::default()
         }
     }

@@ -52,6 +52,7 @@ impl TestMember {
             session_timeout: Some(SESSION_TIMEOUT),
             rebalance_timeout: Duration::from_secs(5),
             reads_max: limits::GROUP_MEMBER_READS_DEFAULT,
+            has_own_offsets: false,
         };
         TestMember { membership: Membership::new(now, settings, "m".into()), now }
     }

@@ -48,6 +48,7 @@ impl TaskFixture {
             session_timeout: None,
             rebalance_timeout: Duration::from_secs(60),
             reads_max: 10,
+            has_own_offsets: false,
         };
         let options = Options {
             from: Position::Beginning,

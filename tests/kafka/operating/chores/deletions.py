@@ -57,7 +57,7 @@ def purge(topic: Topic, random: Random) -> Iterator[None]:
         delete(topic, random)
     yield
 
-    command = ("topic", "delete", topic.name, "--purge", "--if-exists")
+    command = ("topic", "delete", topic.name, "--purge", "--if-exists", "--yes")
     remove_protection(topic, *command)
     topic.ledger.is_deleted = True
     purged_at = time.monotonic()
@@ -78,7 +78,7 @@ def purge_standby(topic: Topic, standby: Terminal, result: Result) -> None:
     """The purge names the standby, and the command that erases the records there."""
     advice = ["topic", "delete", topic.name, "--purge"]
     assert f"quire {' '.join(advice)} --profile STANDBY" in result.text, f"a purge is silent about the standby: {result}"
-    pasted = standby.must(*advice)
+    pasted = standby.must(*advice, "--yes")
 
     def has_records() -> bool:
         rows = standby.execute("consume", topic.name, "--no-follow", "--json").rows
@@ -100,7 +100,7 @@ def delete(topic: Topic, random: Random) -> Deletion:
     if random.random() < 0.5:
         insist(lambda: terminal.kafka("delete_topics", topic.name, topic.name), deleted_ids)
     else:
-        result = terminal.must("topic", "delete", topic.name, has_happened=deleted_ids)
+        result = terminal.must("topic", "delete", topic.name, "--yes", has_happened=deleted_ids)
         if result.code == 0 and has_records and "--purge" not in result.text:
             topic.transcript.find(f"a deletion does not say how to free the disk: {result}")
     id = wait_for(f"{topic.name} among the deleted topics", deleted_ids)[0]
@@ -108,7 +108,7 @@ def delete(topic: Topic, random: Random) -> Deletion:
 
     # A repeated deletion can hit the topic that the services have created.
     if random.random() < 0.2:
-        terminal.may("topic", "delete", topic.name)
+        terminal.may("topic", "delete", topic.name, "--yes")
     return Deletion(id, began, ended)
 
 

@@ -42,7 +42,7 @@ def full(remedy: str) -> Callable[[Topic, Random], Iterator[None]]:
             wait_for("the reserves", lambda: all((disk / "data/reserve").exists() for disk in cluster.disks), PATIENCE_SECONDS)
         finally:
             cluster.enlarge_disks()
-            topic.terminal.must("topic", "delete", name, "--purge", "--if-exists")
+            topic.terminal.must("topic", "delete", name, "--purge", "--if-exists", "--yes")
         yield
 
     return steps

@@ -10,7 +10,7 @@ from harness.processes import wait_for
 from ..audit import committed_offsets, lasting, wait_for_running_groups
 from ..ledger import LATE_SECONDS, Period
 from ..positions import Log, is_requested
-from ..terminal import INTERRUPTED, PATIENCE_SECONDS, Result, settle
+from ..terminal import INTERRUPTED, PATIENCE_SECONDS, Result, insist, settle
 from ..topic import Group, Topic
 
 TARGETS = [("--to", "beginning"), ("--to", "3"), ("--to", "15s"), ("--to", "end"), ("--shift", "-10"), ("--shift", "+2")]
@@ -73,7 +73,7 @@ def reset(topic: Topic, random: Random) -> Iterator[None]:
         if not committed_offsets(topic, group):
             return
         if manner == "forgetful":
-            paste_advice(topic, group, reset_group(topic, group, *target))
+            paste_advice(topic, group, reset_group(topic, group, *target, "--yes"))
         elif manner == "interrupted":
             topic.terminal.interrupt(seconds, "group", "reset", group.name, *target, "--live", "--yes")
         for _ in range(2 if manner == "repeated" else 1):
@@ -132,8 +132,15 @@ def undo(topic: Topic, group: Group, expected: dict[int, int], *options: str) ->
 def reset_group(topic: Topic, group: Group, *options: str, may_be_refused: bool = True) -> Result:
     """The group continues at the offsets that the command prints. A refused reset moves nothing."""
     began = time.monotonic()
-    run = topic.terminal.may if may_be_refused else topic.terminal.must
-    result = run("group", "reset", group.name, *options, "--json")
+
+    def attempt() -> Result:
+        result = topic.terminal.run("group", "reset", group.name, *options, "--json")
+        # A fault can delay a member's fetch beyond the command's patience. The audit checks that the member moves.
+        if "the offsets are written" in result.messages:
+            result.code = 0
+        return result
+
+    result = settle(attempt) if may_be_refused else insist(attempt)
     if result.is_retry:
         group.progress.forget_commits()
     if result.code != 0:
@@ -255,7 +262,7 @@ def outage(topic: Topic, random: Random) -> Iterator[None]:
 
 
 def delete_group(topic: Topic, group: Group) -> None:
-    check_deletion(topic, group, topic.terminal.may("group", "delete", group.name))
+    check_deletion(topic, group, topic.terminal.may("group", "delete", group.name, "--yes"))
 
 
 def delete_group_as_kafka_tool(topic: Topic, group: Group) -> None:

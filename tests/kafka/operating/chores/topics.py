@@ -123,5 +123,5 @@ def restore(topic: Topic, _random: Random) -> Iterator[None]:
 
     if is_restored:
         terminal.must("topic", "alter", copy, "--config", "deletion.protection.enable=false")
-        terminal.must("topic", "delete", copy, "--purge", "--if-exists")
+        terminal.must("topic", "delete", copy, "--purge", "--if-exists", "--yes")
     yield

@@ -1,10 +1,12 @@
-//! Says which running clients a plan would cut off, and to whom it would open records.
+//! Says which running clients a plan would cut off, to whom it would open records, and who needs the records that it deletes.
 
 use quire_client::Client;
 use quire_client::access::{AccessChanges, UserAction};
 use quire_command::failure::Failure;
+use quire_command::needs::{self, Records, Removal};
+use quire_command::topic::record_loss;
 use quire_command::{access_preview, output};
-use quire_protocol::limits;
+use quire_protocol::{CollectBTree, limits};
 
 use super::ApplyArgs;
 use super::change::{Change, Request};
@@ -50,4 +52,26 @@ pub(super) async fn print(client: &Client, plan: &[Change], args: &ApplyArgs) ->
         added.try_for_each(|change| spelling::check_plain_name(&change.name))?;
     }
     Ok(is_unchecked || !preview.warnings.is_empty())
+}
+
+/// Prints the records that the plan deletes, and who still needs them.
+pub(super) async fn print_losses(client: &Client, plan: &[Change]) {
+    let admin = client.admin();
+    let mut deleted = Vec::new();
+    for change in plan.iter().filter(|change| change.may_lose_data) {
+        match change.request {
+            Request::DeleteTopic => deleted.push(Records::all(&change.name)),
+            Request::AlterTopic(_) => {
+                // The alteration reports a topic that has gone since the plan was made.
+                let Ok(topic) = admin.describe_topic_metadata(&change.name).await else { continue };
+                let new =
+                    change.fields.iter().map(|field| (field.key.clone(), field.to.clone())).collect_map();
+                for warning in record_loss::list_warnings(&admin, &topic, &new).await {
+                    output::note(&format!("warning: {warning}"));
+                }
+            }
+            _ => {}
+        }
+    }
+    needs::find(&admin, Removal::Deletion, &deleted).await.lines().iter().for_each(|line| output::note(line));
 }

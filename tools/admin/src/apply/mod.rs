@@ -153,6 +153,7 @@ impl Run<'_> {
         let mut cuts_off_clients = false;
         if !self.has_sent_changes {
             plan.warnings.iter().for_each(|warning| output::note(&format!("warning: {warning}")));
+            effects::print_losses(client, &plan.changes).await;
             cuts_off_clients = effects::print(client, &plan.changes, args).await?;
         }
         if args.dry_run {

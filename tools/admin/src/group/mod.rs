@@ -1,6 +1,7 @@
 //! `quire group`: list, describe, explain, config, reset, pause, resume, delete.
 
 pub(crate) mod config;
+mod delete;
 mod pause;
 mod reset;
 mod table;
@@ -19,13 +20,12 @@ use quire_command::failure::{Exit, Failure};
 use quire_command::flags::JsonArg;
 use quire_command::group::explain::{self, Finding, Severity, Snapshot};
 use quire_command::group::running::find_paused;
-use quire_command::group::{compacted_topics, delete_failure, group_failure, snapshot, state_name, stuck};
-use quire_command::output::{self, Align, Palette, Table, counted, thousands};
+use quire_command::group::{compacted_topics, snapshot, state_name, stuck};
+use quire_command::output::{self, Align, Palette, Table, thousands};
 use quire_protocol::CollectBTree;
 use serde::Serialize;
 use tokio::time::{Instant, timeout_at};
 
-use crate::question;
 use crate::retry::retry_until_complete;
 
 /// The time between the two snapshots that `explain` compares.
@@ -52,8 +52,8 @@ pub enum GroupCommand {
     Pause(pause::PauseArgs),
     /// End a group's pause, or cancel its unfinished reset
     Resume(pause::PauseArgs),
-    /// Delete groups that have no members, and their committed offsets
-    Delete(DeleteArgs),
+    /// Delete groups that have no members, or a group's offsets in one topic
+    Delete(delete::DeleteArgs),
 }
 
 /// Groups to describe.
@@ -75,19 +75,6 @@ pub struct ExplainArgs {
     output: JsonArg,
 }
 
-/// Groups to delete.
-#[derive(Debug, Args)]
-pub struct DeleteArgs {
-    /// Their names
-    #[arg(required = true)]
-    groups: Vec<String>,
-    /// Do not ask (there is no question without a terminal)
-    #[arg(short, long)]
-    yes: bool,
-    #[command(flatten)]
-    output: JsonArg,
-}
-
 /// Runs a `group` subcommand.
 ///
 /// # Errors
@@ -105,7 +92,7 @@ async fn execute(choice: &ClusterChoice, command: &GroupCommand) -> Result<Exit,
         GroupCommand::Reset(args) => reset::run(client, args).await,
         GroupCommand::Pause(args) => pause::pause(client, args).await,
         GroupCommand::Resume(args) => pause::resume(client, args).await,
-        GroupCommand::Delete(args) => delete(client, args).await,
+        GroupCommand::Delete(args) => delete::run(client, args).await,
     };
     connect::with_client(choice, work).await.map(|()| Exit::Done)
 }
@@ -225,34 +212,6 @@ async fn explain_group(client: &Client, args: &ExplainArgs) -> Result<(), Failur
     output::print(&format_findings(&now, &findings, Palette::stdout()))
 }
 
-async fn delete(client: &Client, args: &DeleteArgs) -> Result<(), Failure> {
-    if !args.yes && question::is_interactive() {
-        let mut committed = 0;
-        for name in &args.groups {
-            let group =
-                client.admin().describe_group(name).await.map_err(|error| group_failure(name, error))?;
-            committed += group.offsets.len() as u64;
-        }
-        let groups: Vec<_> = args.groups.iter().map(|group| output::one_line(group)).collect();
-        let noun = if groups.len() == 1 { "group" } else { "groups" };
-        let committed = counted(committed, "partition");
-        let prompt = format!("delete {noun} {} and the offsets of {committed}?", groups.join(", "));
-        if !question::ask_yes_no(&prompt) {
-            return Err(Failure::failed("nothing deleted: not confirmed"));
-        }
-    }
-    for name in &args.groups {
-        if let Err(error) = client.admin().delete_group(name).await {
-            return Err(delete_failure(client, name, error).await);
-        }
-        match args.output.json {
-            true => output::print_json(&DeletedJson { name, deleted: true })?,
-            false => output::print(&format!("deleted group {}\n", output::one_line(name)))?,
-        }
-    }
-    Ok(())
-}
-
 fn format_findings(snapshot: &Snapshot, findings: &[Finding], palette: Palette) -> String {
     let mut text = format!("{}\n", table::format_headline(snapshot, palette));
     if findings.is_empty() {
@@ -338,10 +297,4 @@ impl<'a> ExplanationJson<'a> {
             findings: findings.iter().map(finding).collect(),
         }
     }
-}
-
-#[derive(Serialize)]
-struct DeletedJson<'a> {
-    name: &'a str,
-    deleted: bool,
 }

@@ -1,5 +1,6 @@
 //! `quire group pause` and `resume`, and the wait for the members of a running group.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use clap::Args;
@@ -8,7 +9,7 @@ use quire_command::advice;
 use quire_command::failure::{Exit, Failure};
 use quire_command::flags::JsonArg;
 use quire_command::group::explain::Snapshot;
-use quire_command::group::running::{Step, StepTimer, describe_pause, describe_wait, find_unfetched};
+use quire_command::group::running::{Step, StepTimer, describe_pause, describe_wait, find_unmoved};
 use quire_command::group::{group_failure, group_failure_with_nearest, snapshot, warnings};
 use quire_command::output::{self, one_line};
 use quire_command::signals::StopSignals;
@@ -79,7 +80,7 @@ pub(super) async fn resume(client: &Client, args: &PauseArgs) -> Result<(), Fail
     }
     args.wait.for_members(&args.group, &change).await?;
     if before.pause.is_some()
-        && let Some(what) = find_unfetched(&client.admin(), &args.group).await
+        && let Some(what) = find_unmoved(&client.admin(), &args.group, &BTreeSet::new()).await
     {
         output::note(&format!("warning: {what}"));
     }

@@ -6,7 +6,7 @@ use quire_command::advice;
 use quire_command::failure::Failure;
 use quire_command::flags::JsonArg;
 use quire_command::group::reset::{self, Plan, Request, Target, parse_shift};
-use quire_command::group::running::find_unfetched;
+use quire_command::group::running::find_unmoved;
 use quire_command::group::{group_failure, parse_group_name};
 use quire_command::offset_list::PositionOrOffsets;
 use quire_command::output::{self, Align, Palette, Table, counted, thousands};
@@ -64,7 +64,7 @@ pub struct ResetArgs {
     /// Only show what it would do
     #[arg(long)]
     dry_run: bool,
-    /// Do not ask; a script needs this only if a live reset or an undo warns
+    /// Do not ask; a script needs this if the group would skip records, or after another warning
     #[arg(short, long)]
     yes: bool,
     #[command(flatten)]
@@ -122,17 +122,14 @@ pub(super) async fn run(client: &Client, args: &ResetArgs) -> Result<(), Failure
         args.wait
             .for_members(&args.group, &change.map_err(|error| group_failure(&args.group, error))?)
             .await?;
-        // The command succeeds, because after a failure a script would repeat a `--shift` or an `--undo` that is already written.
-        if let Some(what) = find_unfetched(&admin, &args.group).await {
-            output::note(&format!("warning: the offsets are written, but {what}"));
-            output::note(
-                "if the program stores its offsets outside Quire, stop the program, and change them there",
-            );
-            output::note(&format!(
-                "a busy member may still fetch the new offsets; check after its next commit: {}",
-                advice!("group describe {}", args.group)
-            ));
-            return Ok(());
+        if let Some(what) = find_unmoved(&admin, &args.group, &plan.topics()).await {
+            return Err(Failure::failed(format!("the offsets are written, but {what}"))
+                .hint("do not repeat a --shift or an --undo")
+                .hint("if the program stores its offsets outside Quire, stop the program, and change them there")
+                .hint(format!(
+                    "a busy member may still fetch the new offsets; check after its next commit: {}",
+                    advice!("group describe {}", args.group)
+                )));
         }
     } else if args.share && !args.undo {
         admin.reset_share_group(&args.group, &plan.offsets()).await?;
@@ -148,7 +145,7 @@ pub(super) async fn run(client: &Client, args: &ResetArgs) -> Result<(), Failure
         true => format!("there was no group {name}: it was made, and begins there"),
     });
     if args.live && !plan.is_share_group && !plan.is_paused {
-        // The coordinator cannot tell whether a member uses the offsets that it has fetched.
+        // The coordinator cannot tell whether a Kafka client uses the offsets that it has fetched.
         output::note(
             "if a consumer does not move, it may store its offsets outside Quire: change them there too",
         );

@@ -35,7 +35,7 @@ pub(super) fn format_headline(snapshot: &Snapshot, palette: Palette) -> String {
 
 /// Formats the output of `quire group describe`. `compacted` lists the topics with offset gaps.
 pub(super) fn format_group(snapshot: &Snapshot, compacted: &BTreeSet<String>, palette: Palette) -> String {
-    let topics = snapshot.progress.iter().map(|progress| progress.topic.as_str()).collect_set();
+    let topics = snapshot.all_partitions().map(|progress| progress.topic.as_str()).collect_set();
     let mut text = format!("{}\n", format_headline(snapshot, palette));
     let several = topics.len() > 1;
     if let (false, Some(topic)) = (several, topics.first()) {
@@ -75,14 +75,14 @@ pub(super) fn format_group(snapshot: &Snapshot, compacted: &BTreeSet<String>, pa
         "ACQUIRED",
         "START",
     ]);
-    for progress in &snapshot.progress {
+    for progress in snapshot.all_partitions() {
         let mut cells = partition_row(snapshot, progress);
         if several {
             cells.insert(0, progress.topic.clone());
         }
         table.row(cells);
     }
-    if !snapshot.progress.is_empty() {
+    if !topics.is_empty() {
         text.push_str(&table.render(palette));
     }
     let members = snapshot.group.members.len() as u64;
@@ -112,6 +112,9 @@ pub(super) fn format_group(snapshot: &Snapshot, compacted: &BTreeSet<String>, pa
     let patterns = snapshot.group.members.iter().filter_map(|member| snapshot.pattern_of(member));
     for pattern in patterns.collect_set() {
         text.push_str(&format!(" subscribed to the pattern {}\n", output::one_line(pattern)));
+    }
+    for topic in snapshot.left.iter().map(|progress| &progress.topic).collect_set() {
+        text.push_str(&format!(" the lag omits {topic}, to which no member subscribes\n"));
     }
     if let Some(first) = explain(snapshot, snapshot).first() {
         let command = advice!("group explain {}", snapshot.group.summary.name);
@@ -264,7 +267,7 @@ pub(super) fn to_json(snapshot: &Snapshot) -> GroupJson {
         since_ms: group.since.map(millis),
         offsets_retention_ms: snapshot.offsets_retention.map(millis),
         members: group.members.iter().map(|member| member_json(snapshot, member)).collect(),
-        partitions: snapshot.progress.iter().map(|progress| partition_json(snapshot, progress)).collect(),
+        partitions: snapshot.all_partitions().map(|progress| partition_json(snapshot, progress)).collect(),
         lag: (!snapshot.progress.is_empty()).then(|| logs().map(|log| log.lag).sum()),
         behind_ms: logs().filter_map(|log| log.behind).max().map(millis),
     }

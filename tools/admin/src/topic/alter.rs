@@ -89,8 +89,14 @@ async fn confirm_record_loss(client: &Client, args: &AlterArgs) -> Result<(), Fa
     for key in &args.unset {
         new.insert(key.clone(), record_loss::value_after_reset(&admin, &topic, key).await);
     }
-    let Some(loss) = record_loss::describe(&admin, &topic, &new).await else { return Ok(()) };
-    output::note(&format!("{} {loss}", Palette::stderr().warning("warning:")));
+    let warnings = record_loss::list_warnings(&admin, &topic, &new).await;
+    if warnings.is_empty() {
+        return Ok(());
+    }
+
+    for warning in warnings {
+        output::note(&format!("{} {warning}", Palette::stderr().warning("warning:")));
+    }
     let values = Vec::from_iter(new.iter().map(|(key, value)| match value {
         Some(value) => format!("{key} to {}", format_value(key, value).as_ref().unwrap_or(value)),
         None => format!("{key} to its default"),

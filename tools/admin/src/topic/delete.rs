@@ -4,6 +4,7 @@ use clap::Args;
 use quire_client::{Client, DeletedTopic, Error, ErrorCode};
 use quire_command::failure::Failure;
 use quire_command::flags::JsonArg;
+use quire_command::needs::{self, Records, Removal};
 use quire_command::output::{self, one_line};
 use quire_command::topic::partitions::record_count;
 use quire_command::topic::{readers, remains, undeletion};
@@ -30,7 +31,7 @@ pub struct DeleteArgs {
     /// Erase them at once from the disks and the archive, with the deleted topics of these names; a deleted topic's id erases only that one
     #[arg(long)]
     purge: bool,
-    /// Do not ask; a script needs this only if a running group could then skip records
+    /// Do not ask; a script needs this only if a reader still needs the records, or a running group could then skip some
     #[arg(short, long)]
     yes: bool,
     #[command(flatten)]
@@ -51,7 +52,10 @@ pub(super) async fn run(client: &Client, args: &DeleteArgs) -> Result<(), Failur
     let earlier = find_purged_earlier(client, args).await;
     let readers::ReaderNotes { sentences: mut reader_notes, may_skip } =
         readers::before_deletion(&client.admin(), &args.topics).await;
-    let is_asked = !args.yes && (may_skip || question::is_interactive());
+    let records = Vec::from_iter(args.topics.iter().map(|topic| Records::all(topic)));
+    let needs = needs::find(&client.admin(), Removal::Deletion, &records).await;
+    needs.lines().iter().for_each(|line| output::note(line));
+    let is_asked = !args.yes && (may_skip || !needs.warnings.is_empty() || question::is_interactive());
 
     // Check all names first, so that a typo in one deletes nothing.
     if is_asked || args.topics.len() > 1 {

@@ -48,6 +48,7 @@ pub(super) async fn run(client: &Client, args: &TrimArgs) -> Result<(), Failure>
     let topic = client.admin().describe_topic_metadata(&args.topic).await.map_err(about)?;
     let mut plan = TrimPlan::new(client, &topic, args.before.0, &args.partition).await?;
     let (records, partitions) = (plan.deleted_records(), plan.changed().count() as u64);
+    plan.find_needs(client).await.lines().iter().for_each(|line| output::note(line));
     if !args.dry_run && records > 0 {
         if !args.yes {
             let (records, topic) = (counted(records, "record"), output::one_line(&args.topic));

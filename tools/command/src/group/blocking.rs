@@ -30,7 +30,7 @@ type CommittedEnds = BTreeMap<TopicPartition, CommittedEnd>;
 /// Adds the transactions that hold these groups up, and removes lag that consists only of markers and aborted records. Partitions that
 /// cannot be looked up stay as they are.
 pub async fn add_transactions(admin: &Admin, snapshots: &mut [Snapshot]) {
-    let ends = look_up_ends(admin, snapshots).await;
+    let ends = look_up_ends(admin, snapshots, TRANSACTION_AGE_MIN).await;
     let mut producer_ids = BTreeSet::new();
     for snapshot in &mut *snapshots {
         snapshot.progress.iter_mut().for_each(|progress| clear_empty_lag(progress, &ends));
@@ -46,6 +46,14 @@ pub async fn add_transactions(admin: &Admin, snapshots: &mut [Snapshot]) {
     let owners = listed.map(|described| (described.producer_id, described)).collect_map();
     for snapshot in snapshots {
         add_owners(&mut snapshot.transactions, &owners);
+    }
+}
+
+/// Removes lag that consists only of markers and aborted records, however new they are.
+pub(crate) async fn clear_empty_lags(admin: &Admin, snapshots: &mut [Snapshot]) {
+    let ends = look_up_ends(admin, snapshots, Duration::ZERO).await;
+    for progress in snapshots.iter_mut().flat_map(|snapshot| &mut snapshot.progress) {
+        clear_empty_lag(progress, &ends);
     }
 }
 
@@ -112,10 +120,9 @@ fn add_owners(transactions: &mut Vec<BlockingTransaction>, owners: &BTreeMap<u64
     transactions.retain(|it| it.age.map_or(it.owner.is_none(), |age| age >= TRANSACTION_AGE_MIN));
 }
 
-/// Looks up the partitions in which a group has had lag for some time, once for all groups.
-async fn look_up_ends(admin: &Admin, snapshots: &[Snapshot]) -> CommittedEnds {
-    let has_waited =
-        |log: &ProgressLog| log.lag > 0 && log.behind.is_none_or(|behind| behind >= TRANSACTION_AGE_MIN);
+/// Looks up the partitions in which a group has had lag for `age_min`, once for all groups.
+async fn look_up_ends(admin: &Admin, snapshots: &[Snapshot], age_min: Duration) -> CommittedEnds {
+    let has_waited = |log: &ProgressLog| log.lag > 0 && log.behind.is_none_or(|behind| behind >= age_min);
     let mut topics: BTreeMap<String, BTreeSet<TopicPartition>> = BTreeMap::new();
     for progress in snapshots.iter().flat_map(|snapshot| &snapshot.progress) {
         if progress.log.as_ref().is_ok_and(has_waited) {

@@ -3,6 +3,7 @@
 pub mod away;
 pub mod blocking;
 pub mod dead_letters;
+pub mod deletion;
 pub mod explain;
 pub mod mirrored;
 pub mod outstanding;

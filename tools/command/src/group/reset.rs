@@ -3,17 +3,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quire_client::{
-    Client, ErrorCode, GroupDescription, IsolationLevel, LastReset, Offset, PartitionIndex, PartitionOffset,
-    Position, ShareGroupReport, Timestamp, TopicPartition,
+    Client, ErrorCode, GroupDescription, GroupReport, IsolationLevel, LastReset, Offset, PartitionIndex,
+    PartitionOffset, Position, ShareGroupReport, Timestamp, TopicPartition,
 };
 use quire_protocol::CollectBTree;
 use quire_protocol::{command, sent_letters};
 
-use super::{away, group_failure, group_failure_with_nearest, snapshot, warnings};
+use super::{away, group_failure, group_failure_with_nearest, running, snapshot, warnings};
 use crate::advice;
 use crate::connect;
 use crate::failure::Failure;
 use crate::interface::{Interface, LIVE_LABEL};
+use crate::needs::{self, Records, Removal};
 use crate::offset_list::OffsetList;
 use crate::output::{self, counted, thousands};
 use crate::position::reject_time_as_offset;
@@ -135,7 +136,7 @@ pub struct Plan {
     pub forget: BTreeMap<TopicPartition, ForgottenOffset>,
     /// Sentences about partitions that the plan leaves out, open transactions, and a share group's records in flight.
     pub notes: Vec<String>,
-    /// Whether a note warns that members may fail, or skip records that the user has not asked to skip.
+    /// Whether a note warns that the group skips records, or that members may fail. The reset then needs consent.
     pub has_side_effects: bool,
     /// Whether the reset creates the group.
     pub is_new_group: bool,
@@ -155,6 +156,12 @@ impl Plan {
     /// Whether it sets and deletes no offset.
     pub fn is_empty(&self) -> bool {
         self.changes.is_empty() && self.forget.is_empty()
+    }
+
+    /// Returns the topics in which it sets or deletes offsets.
+    pub fn topics(&self) -> BTreeSet<&str> {
+        let forgotten = self.forget.values().map(|offset| offset.topic.as_str());
+        self.changes.iter().map(|change| change.topic.as_str()).chain(forgotten).collect_set()
     }
 
     /// Returns the new offsets.
@@ -234,7 +241,8 @@ pub fn parse_shift(text: &str) -> Result<i64, String> {
 /// Works out the new offsets, and changes nothing.
 ///
 /// # Errors
-/// If the group has members and the request is not live, a topic or partition does not exist, or the request selects no partition.
+/// If the group has members and the request is not live, a member has its own offsets, a topic or partition does not exist, or the
+/// request selects no partition.
 pub async fn plan(client: &Client, request: &Request) -> Result<Plan, Failure> {
     let may_be_new = request.target != Target::Undo && !request.is_live;
     let report = match client.admin().group_report(&request.group).await {
@@ -245,6 +253,7 @@ pub async fn plan(client: &Client, request: &Request) -> Result<Plan, Failure> {
     let has_unfinished_reset =
         report.iter().flat_map(|report| &report.pending_change).any(|change| change.has_reset());
     let (group, share, mut last_reset, pause) = report
+        .clone()
         .map(|report| (Some(report.description), report.share, report.last_reset, report.pause))
         .unwrap_or_default();
     if let Some(group) = group.as_ref().filter(|group| !group.members.is_empty() && !request.is_live) {
@@ -309,6 +318,10 @@ pub async fn plan(client: &Client, request: &Request) -> Result<Plan, Failure> {
                 .to_owned(),
         );
     }
+    if let Some(report) = &report {
+        check_own_offsets(report, &mut plan)?;
+        warn_of_skipped_records(client, report, &mut plan).await;
+    }
     if let Some(share) = &share {
         note_records_in_flight(share, &mut plan);
     } else if request.is_live && !plan.is_empty() {
@@ -317,6 +330,42 @@ pub async fn plan(client: &Client, request: &Request) -> Result<Plan, Failure> {
         plan.notes.extend(warnings.iter().map(|warning| format!("warning: {warning}")));
     }
     Ok(plan)
+}
+
+/// A reset cannot move a member that has its own offsets. During a pause, the user can also change them in the program's database.
+fn check_own_offsets(report: &GroupReport, plan: &mut Plan) -> Result<(), Failure> {
+    let Some(what) = running::describe_own_offsets(report, &plan.topics()) else { return Ok(()) };
+    if report.pause.is_none() {
+        let pause = advice!("group pause {}", report.description.summary.name);
+        return Err(Failure::failed(format!("nothing changed: {what}")).hint(format!(
+            "change the offsets there, while the program is stopped or its group is paused: {pause}"
+        )));
+    }
+    plan.has_side_effects = true;
+    plan.notes.push(format!("warning: {what}; change the offsets there before you resume the group"));
+    Ok(())
+}
+
+async fn warn_of_skipped_records(client: &Client, report: &GroupReport, plan: &mut Plan) {
+    let skipped = Vec::from_iter(plan.changes.chunk_by(|a, b| a.topic == b.topic).map(|changes| {
+        let ranges =
+            changes.iter().map(|change| (change.id.partition, change.from.unwrap_or_default()..change.to));
+        Records::within(&changes[0].topic, ranges)
+    }));
+    let forgotten = Vec::from_iter(&plan.forget);
+    let forgotten = Vec::from_iter(forgotten.chunk_by(|a, b| a.0.topic == b.0.topic).map(|offsets| {
+        let ranges =
+            offsets.iter().filter_map(|(id, offset)| Some((id.partition, offset.from?..Offset::MAX)));
+        Records::within(&offsets[0].1.topic, ranges)
+    }));
+
+    let admin = client.admin();
+    for (removal, records) in [(Removal::Skip(report), skipped), (Removal::OffsetDeletion(report), forgotten)]
+    {
+        let needs = needs::find(&admin, removal, &records).await;
+        plan.has_side_effects |= !needs.warnings.is_empty();
+        plan.notes.extend(needs.lines());
+    }
 }
 
 /// A group remembers only its last reset. If that is recent, this returns a warning with the commands that then replace its undo.
@@ -511,13 +560,10 @@ fn note_effects_of_undo(plan: &mut Plan, undoable: usize) {
             counted(plan.forget.len() as u64, "partition")
         ));
     }
-    let skipped: u64 = plan.changes.iter().map(OffsetChange::skipped).sum();
-    if skipped > 0 {
-        plan.has_side_effects = true;
-        plan.notes.push(format!(
-            "warning: this undo skips {}, because the last reset or undo moved the group back",
-            counted(skipped, "record")
-        ));
+    if plan.changes.iter().any(|change| change.skipped() > 0) {
+        plan.notes.push(
+            "this undo moves the group forward, because the last reset or undo moved it back".to_owned(),
+        );
     }
 }
 

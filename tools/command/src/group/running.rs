@@ -1,9 +1,9 @@
 //! Describes a group's pause, and the members for which a change of a running group waits.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use quire_client::{Admin, GroupDescription, GroupMember, GroupPause, PendingGroupChange};
+use quire_client::{Admin, GroupDescription, GroupMember, GroupPause, GroupReport, PendingGroupChange};
 use quire_protocol::CollectBTree;
 
 use super::away::session_remaining;
@@ -98,10 +98,30 @@ pub fn describe_wait(group: &GroupDescription, change: &PendingGroupChange, has_
     format!("member {} has not {task}{others}; {}", member_label(member), describe_removal(group, member))
 }
 
-/// Names the partitions whose new offsets no member has fetched. Call it when a live reset or a resumption has finished.
-pub async fn find_unfetched(admin: &Admin, group: &str) -> Option<String> {
+/// Names a member that reads one of these topics from offsets that its program stores.
+pub(super) fn describe_own_offsets(report: &GroupReport, topics: &BTreeSet<&str>) -> Option<String> {
+    let member = report.description.members.iter().find(|member| {
+        report.member_details.get(&member.id).is_some_and(|details| details.has_own_offsets)
+            && member.topics.iter().any(|topic| topics.contains(topic.as_str()))
+    })?;
+    Some(format!(
+        "member {} stores its offsets outside Quire, so a reset does not move it",
+        member_label(member)
+    ))
+}
+
+/// Names the members or partitions that may not have moved. Call it when a live reset of these topics, or a resumption, has finished.
+pub async fn find_unmoved(admin: &Admin, group: &str, topics: &BTreeSet<&str>) -> Option<String> {
     // The change has finished, even if the coordinator fails now.
-    let unfetched = admin.group_report(group).await.ok()?.unfetched;
+    let report = admin.group_report(group).await.ok()?;
+    // Such a member may have joined during the reset, and a new coordinator knows it only after its next heartbeat.
+    if report.pause.is_none()
+        && let Some(what) = describe_own_offsets(&report, topics)
+    {
+        return Some(what);
+    }
+
+    let unfetched = report.unfetched;
     if unfetched.is_empty() {
         return None;
     }

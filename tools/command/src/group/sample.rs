@@ -98,6 +98,7 @@ pub fn snapshot(members: Vec<GroupMember>, progress: Vec<GroupProgress>) -> Snap
         pause: None,
         pending_change: None,
         transactions: Vec::new(),
+        left: Vec::new(),
         progress,
         at: Timestamp(1_000_000),
     }

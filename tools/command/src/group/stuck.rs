@@ -2,10 +2,12 @@
 
 use std::time::Duration;
 
-use quire_client::{Client, ConsumedRecord, GroupMember, GroupProgress, Offset, Position};
+use quire_client::{Client, ConsumedRecord, GroupMember, GroupProgress, GroupState, Offset, Position};
 use quire_protocol::{command, sent_letters};
 
-use super::explain::{Finding, Severity, Snapshot, is_stalled};
+use super::explain::{
+    COMMIT_AGE_MAX, Finding, Severity, Snapshot, is_heartbeat_overdue, is_stalled, time_since_commit,
+};
 use crate::output::{advise, one_line, shell_option, thousands};
 use crate::time;
 
@@ -23,9 +25,7 @@ pub async fn find_records(client: &Client, now: &Snapshot) -> Vec<Finding> {
     if sent_letters::topic_of(&now.group.summary.name).is_some() {
         return Vec::new();
     }
-    let has_crashed = now.removed.iter().any(|member| member.ago < RESTART_TIME_MAX);
-    let may_be_stuck = |it: &&GroupProgress| (it.member.is_some() || has_crashed) && is_stalled(now, it);
-    let mut stalled = Vec::from_iter(now.progress.iter().filter(may_be_stuck));
+    let mut stalled = Vec::from_iter(now.progress.iter().filter(|it| may_be_stuck_on_record(now, it)));
     stalled.sort_by_key(|progress| std::cmp::Reverse(progress.log.as_ref().ok().and_then(|log| log.behind)));
     let mut findings = Vec::new();
     for progress in stalled.into_iter().take(PARTITIONS_MAX) {
@@ -36,6 +36,27 @@ pub async fn find_records(client: &Client, now: &Snapshot) -> Vec<Finding> {
         }
     }
     findings
+}
+
+/// Whether a record can be the cause of a partition's stall. A dead member stalls good records too, so its death alone is no evidence.
+fn may_be_stuck_on_record(now: &Snapshot, progress: &GroupProgress) -> bool {
+    let members = &now.group.members;
+    let owner = progress.member.and_then(|index| members.get(index));
+    let waits_for_dead_member = match now.group.summary.state {
+        GroupState::Reconciling => members.iter().any(is_heartbeat_overdue),
+        _ => owner.is_some_and(is_heartbeat_overdue),
+    };
+    if !is_stalled(now, progress) || waits_for_dead_member {
+        return false;
+    }
+
+    let window = time_since_commit(progress, now).min(RESTART_TIME_MAX);
+    let removals = now.removed.iter().map(|member| member.ago).filter(|ago| *ago < window);
+    let Some((latest, earliest)) = removals.clone().min().zip(removals.max()) else { return owner.is_some() };
+    // The members of a failed machine are removed together, and a consumer that crashes on a record again and again.
+    let crashes_repeatedly = earliest - latest >= COMMIT_AGE_MAX;
+    let successor_is_stalled = owner.is_some() && latest >= COMMIT_AGE_MAX;
+    crashes_repeatedly || successor_is_stalled
 }
 
 /// Returns the last committed record, if it is at the offset before the committed one, and the first uncommitted record.
@@ -64,7 +85,7 @@ fn describe_records(
     let (topic, partition) = (&progress.topic, progress.id.partition);
     // A shift would skip another record each time that the command is run.
     let target = format!("--to {} --forward-only", next.offset.0 + 1);
-    let flags = format!("{} --partition {partition} {target} --live", shell_option("--topic", topic));
+    let flags = format!("{} --partition {partition} {target} --live --yes", shell_option("--topic", topic));
     let skip = advise(command!("group reset {}", now.group.summary.name).flags(&flags));
     let describe = |which: &str, record: &ConsumedRecord, todo| Finding {
         weight: Severity::Note,
@@ -110,6 +131,34 @@ fn preview(bytes: Option<&[u8]>) -> String {
 mod tests {
     use super::*;
     use crate::group::sample;
+
+    #[test]
+    fn a_dead_member_is_no_reason_to_skip_a_record() {
+        let is_offered = |owner_silent_for: Option<u64>, removed_ago: &[u64]| {
+            let members = Vec::from_iter(owner_silent_for.map(|seconds| GroupMember {
+                silent_for: Some(Duration::from_secs(seconds)),
+                ..sample::member("a", &[0])
+            }));
+            let progress = sample::progress(0, 20, 10, 100, owner_silent_for.map(|_| 0));
+            let mut now = sample::snapshot(members, vec![progress]);
+            now.removed.extend(removed_ago.iter().map(|seconds| quire_client::RemovedMember {
+                id: "b".into(),
+                ago: Duration::from_secs(*seconds),
+                kept_partitions: false,
+            }));
+            may_be_stuck_on_record(&now, &now.progress[0])
+        };
+
+        assert!(!is_offered(Some(20), &[]), "the owner is dead");
+        assert!(!is_offered(None, &[30]), "the owner was removed");
+        assert!(!is_offered(None, &[31, 30]), "a machine with two members has failed");
+        assert!(!is_offered(None, &[200, 30]), "the group has committed between two crashes");
+        assert!(!is_offered(Some(1), &[2]), "the successor has just begun");
+
+        assert!(is_offered(Some(1), &[]), "the owner is alive");
+        assert!(is_offered(Some(1), &[30]), "the successor is stalled too");
+        assert!(is_offered(None, &[60, 5]), "the consumer crashes at each start");
+    }
 
     #[test]
     fn only_a_library_that_may_commit_early_gets_the_advice_to_restart() {

@@ -46,7 +46,7 @@ pub fn after_pause(before: &Snapshot, paused: &Snapshot) -> Vec<String> {
             Some(format!("{}={}", progress.id.partition, progress.log.as_ref().ok()?.end.0))
         });
         let topic = shell_option("--topic", &partitions[0].topic);
-        let flags = format!("{topic} --to {} --forward-only --live", Vec::from_iter(ends).join(","));
+        let flags = format!("{topic} --to {} --forward-only --live --yes", Vec::from_iter(ends).join(","));
         format!(
             "if its consumers start at the end, skip the records from before the pause: {}",
             advise(command!("group reset {}", paused.group.summary.name).flags(&flags))

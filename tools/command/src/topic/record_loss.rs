@@ -3,13 +3,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quire_client::{Admin, GroupReport, Offset, TopicDescription};
+use quire_client::{Admin, Offset, TopicDescription};
 use quire_protocol::{CollectBTree, is_internal_topic, topic_config};
 
 use super::partitions::{is_count_known, record_count};
 use super::settings::{self, CLEANUP_POLICY_KEY, may_delete_records, setting_of};
 use crate::archive;
-use crate::output::{counted, one_line, thousands};
+use crate::needs::{self, Records, Removal};
+use crate::output::{counted, one_line};
 
 const RETENTION_MS: &str = "retention.ms";
 const RETENTION_BYTES: &str = "retention.bytes";
@@ -29,8 +30,15 @@ pub async fn value_after_reset(admin: &Admin, topic: &TopicDescription, key: &st
     settings::value_after_reset(key, of_cluster, topic.replicas)
 }
 
-/// Says how many records the settings would delete, and how many of those a group has not read. Returns `None` if they delete none.
-pub async fn describe(admin: &Admin, topic: &TopicDescription, new: &NewSettings) -> Option<String> {
+/// Says how many records the settings would delete, and then who still needs them. Returns no warning if they delete none.
+pub async fn list_warnings(admin: &Admin, topic: &TopicDescription, new: &NewSettings) -> Vec<String> {
+    let Some((loss, records)) = estimate(admin, topic, new).await else { return Vec::new() };
+    let needs = needs::find(admin, Removal::Cleanup, &[records]).await;
+    [loss].into_iter().chain(needs.warnings).collect()
+}
+
+/// Returns a sentence about the loss, and the records that may be deleted.
+async fn estimate(admin: &Admin, topic: &TopicDescription, new: &NewSettings) -> Option<(String, Records)> {
     let policy = effective(topic, new, CLEANUP_POLICY_KEY);
     let is_risky = |key: &str| {
         new.get(key)
@@ -42,37 +50,45 @@ pub async fn describe(admin: &Admin, topic: &TopicDescription, new: &NewSettings
     {
         return None;
     }
-    if risky.contains(&topic_config::archive::ENABLE) && archive::find_enabled(admin).await.is_some() {
-        return Some(format!(
-            "this change deletes the archived records of {}, also from all restore points",
-            one_line(&topic.name)
-        ));
-    }
-    let uncounted = |topic: &TopicDescription| {
-        format!("this change may delete records of {} ({})", one_line(&topic.name), record_count(topic))
-    };
+    let (name, all) = (one_line(&topic.name), Records::all(&topic.name));
     let Ok(topic) = admin.describe_topic_at_leaders(&topic.name).await else {
-        return Some(format!("this change may delete records of {}", one_line(&topic.name)));
+        return Some((format!("this change may delete records of {name}"), all));
     };
+    if risky.contains(&topic_config::archive::ENABLE) && archive::find_enabled(admin).await.is_some() {
+        let loss =
+            format!("this change deletes the archived records of {name}, also from all restore points");
+        let only_archived = find_only_archived(admin, &topic).await.filter(|_| risky.len() == 1);
+        return Some((loss, only_archived.unwrap_or(all)));
+    }
+
+    let uncounted = (format!("this change may delete records of {name} ({})", record_count(&topic)), all);
     let is_only_retention = risky.iter().all(|key| match *key {
         CLEANUP_POLICY_KEY => settings::is_compacted(&topic) || effective(&topic, new, key) == Some("delete"),
         key => [RETENTION_MS, RETENTION_BYTES].contains(&key),
     });
-    let Some(starts) = find_new_starts(admin, &topic, new).await else { return Some(uncounted(&topic)) };
-    let records = count_below(&topic, &starts, |_| None);
+    let Some(starts) = find_new_starts(admin, &topic, new).await else { return Some(uncounted) };
+    let ranges = Vec::from_iter(
+        topic.partitions.iter().zip(starts).map(|(it, start)| (it.partition, it.log_start..start)),
+    );
+    let records: u64 = ranges.iter().map(|(_, range)| range.end.since(range.start)).sum();
     if records == 0 {
         let has_records = topic.partitions.iter().any(|it| it.log_start < it.high_watermark);
-        return (has_records && !is_only_retention).then(|| uncounted(&topic));
+        return (has_records && !is_only_retention).then_some(uncounted);
     }
-    let groups = admin.all_group_reports().await.ok().filter(|all| all.unknown.is_empty());
-    let unread = groups.map_or("; the groups did not all respond".to_owned(), |all| {
-        describe_unread(&topic, &starts, &all.reports)
-    });
-    Some(format!(
-        "this change deletes about {} of {}{unread}",
-        counted(records, "record"),
-        one_line(&topic.name)
-    ))
+
+    let loss = format!("this change deletes about {} of {name}", counted(records, "record"));
+    // Compaction can remove any record.
+    Some((loss, if is_only_retention { Records::within(&topic.name, ranges) } else { uncounted.1 }))
+}
+
+/// Returns the records that have left the disks; `None` if that is unknown.
+async fn find_only_archived(admin: &Admin, topic: &TopicDescription) -> Option<Records> {
+    let status = archive::find_topic(admin, topic).await?;
+    let mut ranges = Vec::new();
+    for archived in status.topics.iter().flat_map(|topic| &topic.partitions) {
+        ranges.push((archived.partition, Offset::ZERO..archived.local_start?));
+    }
+    Some(Records::within(&topic.name, ranges))
 }
 
 fn effective<'a>(topic: &'a TopicDescription, new: &'a NewSettings, key: &str) -> Option<&'a str> {
@@ -107,35 +123,4 @@ async fn find_new_starts(admin: &Admin, topic: &TopicDescription, new: &NewSetti
         }
     }
     Some(starts)
-}
-
-/// Counts the offsets below `starts`, from each partition's committed offset on if it has one.
-fn count_below(
-    topic: &TopicDescription,
-    starts: &[Offset],
-    committed: impl Fn(u32) -> Option<Offset>,
-) -> u64 {
-    let counts = topic.partitions.iter().zip(starts).map(|(partition, start)| {
-        let next = committed(partition.partition.0).unwrap_or_default().max(partition.log_start);
-        start.0.saturating_sub(next.0)
-    });
-    counts.sum()
-}
-
-fn describe_unread(topic: &TopicDescription, starts: &[Offset], groups: &[GroupReport]) -> String {
-    let mut unread = Vec::new();
-    for group in groups.iter().map(|report| &report.description) {
-        let offsets = group.offsets.iter().filter(|it| it.id.topic == topic.id);
-        let offsets = offsets.map(|it| (it.id.partition.0, it.offset)).collect_map();
-        let count = count_below(topic, starts, |partition| offsets.get(&partition).copied());
-        if count > 0 && !offsets.is_empty() {
-            unread.push((count, &group.summary.name));
-        }
-    }
-    let Some((count, group)) = unread.iter().max() else { return "; no group has them unread".to_owned() };
-    let others = match unread.len() as u64 - 1 {
-        0 => String::new(),
-        more => format!(", and {} would lose unread records too", counted(more, "more group")),
-    };
-    format!("; group {} has not read {} of them{others}", one_line(group), thousands(*count))
 }

@@ -8,6 +8,7 @@ use quire_protocol::CollectBTree;
 use crate::connect;
 use crate::failure::Failure;
 use crate::flags::PartitionRange;
+use crate::needs::{self, Needs, Records, Removal};
 use crate::output::counted;
 use crate::position::reject_time_as_offset;
 
@@ -63,6 +64,13 @@ impl TrimPlan {
         let starts = client.admin().plan_trim(&topic.name, plan.requests()).await;
         plan.set_log_starts(&starts.map_err(|error| connect::existing_topic_failure(&topic.name, error))?);
         Ok(plan)
+    }
+
+    /// Returns who still needs the records.
+    pub async fn find_needs(&self, client: &Client) -> Needs {
+        let ranges = self.partitions.iter().map(|at| (at.partition, at.log_start..at.new_log_start));
+        let records = [Records::within(&self.topic, ranges)];
+        needs::find(&client.admin(), Removal::Trim, &records).await
     }
 
     /// Deletes the records, and updates the plan with the log start offsets that result.

@@ -57,9 +57,13 @@ impl Groups {
             ShareRequest::Reset { starts, epochs, forget, principal, .. } => {
                 change.reset_shares(starts, &epochs, forget, &principal)?
             }
-            ShareRequest::DeleteOffsets { group, topics } => {
-                change.groups.existing_empty_group(&group)?;
+            ShareRequest::DeleteOffsets { group, topics, allows_members } => {
                 let topics = topics.collect_set();
+                let names = change.groups.existing_group(&group)?.subscribed_names();
+                let subscribed = change.groups.topics.ids(&names).collect_set();
+                if !allows_members || !subscribed.is_disjoint(&topics) {
+                    change.groups.existing_empty_group(&group)?;
+                }
                 ShareResponse::Deleted(change.remove_shares_where(|id, _| topics.contains(&id.topic)))
             }
         };

@@ -75,12 +75,14 @@ pub enum ShareRequest {
         /// The principal that sends the request.
         principal: Arc<str>,
     },
-    /// Removes the states of whole topics from a group without members. The response is `Deleted`.
+    /// Removes the states of whole topics from a group. The response is `Deleted`.
     DeleteOffsets {
         /// The group, which must exist.
         group: Arc<str>,
         /// The topics.
         topics: Vec<TopicId>,
+        /// Whether the group may have members that subscribe only to other topics. Kafka's request needs an empty group.
+        allows_members: bool,
     },
 }
 

@@ -399,3 +399,15 @@ fn the_offsets_of_sent_dead_letters_never_expire() {
     let groups = rig.coordinator().groups().committed_offsets(9);
     assert_eq!(Vec::from_iter(groups.iter().map(|it| (&*it.group, it.offsets.len()))), [("a@sent", 1)]);
 }
+
+#[test]
+fn metrics_omit_a_topic_while_the_members_subscribe_only_to_others() {
+    let mut rig = Rig::with_settings(GroupSettings::default(), topics(&[("a", 1), ("b", 1)]));
+    let offsets = vec![offset(partition("a", 0), 1), offset(partition("b", 0), 2)];
+    rig.request(non_member_commit(offsets)).expect("the group is empty");
+    let measured = |rig: &mut Rig| rig.coordinator().groups().committed_offsets(9).remove(0).offsets;
+    assert_eq!(measured(&mut rig).len(), 2, "the subscription of an empty group is unknown");
+
+    rig.join_group(join_request("m1", &["b"]));
+    assert_eq!(measured(&mut rig), [(partition("b", 0), Offset(2))]);
+}

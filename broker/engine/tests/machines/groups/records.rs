@@ -242,6 +242,7 @@ fn any_request() -> impl Strategy<Value = Request> {
         seen: None,
         interval: None,
         reads_max: None,
+        has_own_offsets: false,
         kind: consumer.0,
         pattern: consumer.1,
     });

@@ -320,8 +320,14 @@ fn a_state_keeps_the_leader_epoch_of_its_last_write() {
 #[test]
 fn resets_and_deletions_need_an_empty_group_and_fence_the_leader() {
     let mut rig = with_worker(GroupSettings::default());
-    let delete =
-        ShareRequest::DeleteOffsets { group: GROUP.into(), topics: ["a", "b"].map(test_topic_id).into() };
+    let deletion = |topics: &[&str], allows_members| {
+        let topics = topics.iter().map(|name| test_topic_id(name)).collect();
+        ShareRequest::DeleteOffsets { group: GROUP.into(), topics, allows_members }
+    };
+    let delete = deletion(&["a", "b"], false);
+    assert_eq!(error_code(send(&mut rig, deletion(&["a"], true))), ErrorCode::GroupNotEmpty);
+    assert_eq!(error_code(send(&mut rig, deletion(&["b"], false))), ErrorCode::GroupNotEmpty);
+    assert!(send(&mut rig, deletion(&["b"], true)).is_ok(), "no member subscribes to the topic");
     let (_, first) = load(&mut rig, 1);
     assert_eq!(error_code(reset(&mut rig, GROUP, 2)), ErrorCode::GroupNotEmpty);
     assert_eq!(error_code(send(&mut rig, delete.clone())), ErrorCode::GroupNotEmpty);

@@ -179,7 +179,8 @@ async fn delete_topics(
         .collect();
     let (group, topics) = (request.group_id.as_str().into(), found.iter().flatten().copied().collect());
     let ShareResponse::Deleted(deleted) =
-        send_share_request(client, ShareRequest::DeleteOffsets { group, topics }).await?
+        send_share_request(client, ShareRequest::DeleteOffsets { group, topics, allows_members: false })
+            .await?
     else {
         return Err(unexpected_response());
     };

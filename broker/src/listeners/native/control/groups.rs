@@ -299,6 +299,14 @@ pub(super) async fn delete(
     groups::delete(caller, &request.group).await.map(|()| control::DeleteGroupResponse {})
 }
 
+pub(super) async fn delete_offsets(
+    caller: &Caller,
+    request: control::DeleteOffsetsRequest,
+) -> Result<control::DeleteOffsetsResponse> {
+    groups::delete_offsets(caller, &request.group, decode_topic_id(&request.topic_id)?).await?;
+    Ok(control::DeleteOffsetsResponse {})
+}
+
 fn decode_heartbeat(caller: &Caller, request: control::GroupHeartbeatRequest) -> Result<Heartbeat> {
     let text = |text: String| Some(text).filter(|text| !text.is_empty()).map(Arc::from);
     let time = |ms: u32| (ms > 0).then(|| Duration::from_millis(ms.into()));
@@ -326,6 +334,7 @@ fn decode_heartbeat(caller: &Caller, request: control::GroupHeartbeatRequest) ->
         owned: request.has_owned.then(|| decode_partitions(&request.owned)).transpose()?,
         seen: request.seen_revision,
         reads_max: request.reads_max,
+        has_own_offsets: request.has_own_offsets,
         kind: MemberKind::Native,
         interval: None,
         pattern: None,
@@ -566,6 +575,7 @@ fn encode_member(image: &Image, member: &MemberDescription) -> control::GroupMem
         awaited: awaited.collect(),
         is_away: member.state == MemberState::Away,
         protocol: member.protocol_name().to_owned(),
+        has_own_offsets: member.has_own_offsets,
         pattern: about.pattern.as_ref().map(|pattern| pattern.source.to_string()).unwrap_or_default(),
     }
 }

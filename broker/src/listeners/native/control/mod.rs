@@ -146,6 +146,9 @@ pub(super) async fn respond(session: &Session, request: Request) -> Result<Respo
             Response::ResetOffsets(groups::reset_offsets(caller, request).await?)
         }
         Request::HoldGroup(request) => Response::HoldGroup(groups::hold(caller, request).await?),
+        Request::DeleteOffsets(request) => {
+            Response::DeleteOffsets(groups::delete_offsets(caller, request).await?)
+        }
         Request::DeleteGroup(request) => Response::DeleteGroup(groups::delete(caller, request).await?),
         Request::FindTransactionCoordinator(request) => {
             Response::FindTransactionCoordinator(transactions::find_coordinator(caller, request).await?)
@@ -262,6 +265,7 @@ pub(super) fn request_label(request: Option<&Request>) -> &'static str {
         Request::ResetOffsets(_) => "reset_offsets",
         Request::HoldGroup(_) => "hold_group",
         Request::DeleteGroup(_) => "delete_group",
+        Request::DeleteOffsets(_) => "delete_offsets",
         Request::InitProducer(_) => "init_producer",
         Request::FindTransactionCoordinator(_) => "find_transaction_coordinator",
         Request::InitTransactions(_) => "init_transactions",

@@ -27,7 +27,10 @@ pub(super) fn describe(caller: &Caller, request: DescribeTopicsRequest) -> Resul
     let logs = request.with_log_state.then_some(&*caller.context);
     let found = describe::find_topics(caller, &request.names)?;
     let topics = found.into_iter().zip(request.names).map(|(found, name)| match found {
-        Ok(topic) => encode_topic(&topic, logs),
+        Ok(topic) => {
+            let standbys = caller.image().standbys_of(&topic).cloned().collect();
+            control::Topic { standbys, ..encode_topic(&topic, logs) }
+        }
         Err(TopicLookupError { error, suggestion }) => control::Topic {
             name,
             error: Some(error.into()),
@@ -171,6 +174,7 @@ fn encode_topic(topic: &image::Topic, logs: Option<&Context>) -> control::Topic 
         overrides: topic.overrides.clone().into_iter().filter(|(key, _)| key != KEY_INDEX).collect_map(),
         has_key_index: topic.config.has_key_index,
         inherited: topic.notes.inherited.iter().cloned().collect(),
+        standbys: Vec::new(),
         created_at_ms: topic.mirror.is_none().then_some(topic.created_at.0),
         config: topic
             .config

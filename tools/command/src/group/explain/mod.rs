@@ -1,6 +1,7 @@
 //! Diagnoses why a group is stuck or slow by comparing two snapshots of it. Does no I/O.
 
 mod share;
+mod subscriptions;
 mod transactions;
 
 use std::collections::HashMap;
@@ -27,7 +28,7 @@ use transactions::{check_transactions, is_group_blocked};
 /// A member that is alive sends a heartbeat within this time.
 const HEARTBEAT_AGE_MAX: Duration = Duration::from_secs(8);
 /// A lagging partition is reported if its member has not committed for this long.
-const COMMIT_AGE_MAX: Duration = Duration::from_secs(10);
+pub(super) const COMMIT_AGE_MAX: Duration = Duration::from_secs(10);
 /// Retention is reported if it will reach the group's position within this time.
 pub const RETENTION_WARNING_TIME: Duration = Duration::from_secs(24 * 60 * 60);
 /// How long a removed member or a rewound offset is reported.
@@ -103,8 +104,10 @@ pub struct Snapshot {
     pub is_mirrored: bool,
     /// The open transactions that hold the group up, once [`add_transactions`](super::blocking::add_transactions) has looked for them.
     pub transactions: Vec<BlockingTransaction>,
-    /// The progress of the group's partitions.
+    /// The progress of the group's partitions, except those of `left`.
     pub progress: Vec<GroupProgress>,
+    /// The progress in the topics to which the group's members no longer subscribe. It is not part of the group's lag.
+    pub left: Vec<GroupProgress>,
     /// When the snapshot was taken.
     pub at: Timestamp,
 }
@@ -115,7 +118,10 @@ impl Snapshot {
         if let Some(share) = &report.share {
             progress.iter_mut().for_each(|progress| share.subtract_finished(progress));
         }
+        let left = progress.extract_if(.., |it| subscriptions::is_left(&report.description, it)).collect();
+
         Snapshot {
+            left,
             is_mirrored: false,
             dead_letter_problem: None,
             outstanding_letters: None,
@@ -133,6 +139,11 @@ impl Snapshot {
             progress,
             at,
         }
+    }
+
+    /// Returns the progress in all partitions, with those of the topics that the group has left at the end.
+    pub fn all_partitions(&self) -> impl Iterator<Item = &GroupProgress> {
+        self.progress.iter().chain(&self.left)
     }
 
     /// Returns a share group's records in flight in one partition.
@@ -167,6 +178,8 @@ pub fn explain(earlier: &Snapshot, now: &Snapshot) -> Vec<Finding> {
         check_empty_group(now, &mut findings);
         check_removed_members(now, &mut findings);
         check_unassigned(now, &mut findings);
+        subscriptions::check_unowned(now, &mut findings);
+        subscriptions::check_left_topics(now, &mut findings);
         check_members(now, &mut findings);
         check_deleted_partitions(now, &mut findings);
         check_partitions(now, &mut findings);
@@ -482,7 +495,8 @@ fn check_members(now: &Snapshot, findings: &mut Vec<Finding>) {
             },
         );
     }
-    if !members.is_empty() && idle.len() == members.len() {
+    // If the topics exist and have records, their partitions have a finding of their own.
+    if !members.is_empty() && idle.len() == members.len() && total_lag(now) == 0 {
         let topics = now.group.summary.topics.join(", ");
         add_finding(
             findings,
@@ -658,7 +672,7 @@ pub fn is_heartbeat_overdue(member: &GroupMember) -> bool {
     member.is_away || member.silent_for.is_some_and(|silent| silent >= HEARTBEAT_AGE_MAX)
 }
 
-fn time_since_commit(progress: &GroupProgress, now: &Snapshot) -> Duration {
+pub(super) fn time_since_commit(progress: &GroupProgress, now: &Snapshot) -> Duration {
     match progress.committed_at {
         Some(at) => Duration::from_millis(now.at.0.saturating_sub(at.0).max(0) as u64),
         None => Duration::MAX,

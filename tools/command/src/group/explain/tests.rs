@@ -26,6 +26,23 @@ fn unassigned_partitions_are_reported() {
 }
 
 #[test]
+fn records_in_a_partition_without_an_owner_are_reported() {
+    let partitions =
+        vec![progress(0, 9, 9, 1, Some(0)), progress(1, 0, 0, 1, None), progress(2, 10, 0, 1, None)];
+    let mut snapshot = snapshot(vec![member("a", &[0])], partitions);
+    snapshot.group.protocol = "classic".into();
+    let findings = explain(&snapshot, &snapshot);
+    assert_eq!(
+        problems(&snapshot),
+        ["partition 2 of flights: no member is assigned to read the 10 waiting records"]
+    );
+    assert!(findings[0].weight == Severity::Stuck && findings[0].todo.contains("restart"), "{findings:?}");
+
+    snapshot.group.members[0].target = member("a", &[0, 2]).target;
+    assert_eq!(problems(&snapshot), [""; 0], "the partition is on its way to a member");
+}
+
+#[test]
 fn empty_group_is_reported_with_its_lag() {
     let snapshot = snapshot(vec![], vec![progress(0, 100, 60, 9, None), progress(1, 10, 10, 9, None)]);
     assert_eq!(

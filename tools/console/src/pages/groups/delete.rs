@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use maud::html;
 use quire_command::failure::Failure;
-use quire_command::group::{away, delete_failure, group_failure};
+use quire_command::group::delete_failure;
+use quire_command::group::deletion::GroupDeletion;
 use quire_command::output::counted;
-use quire_protocol::CollectBTree;
 use serde::{Deserialize, Serialize};
 
-use crate::change::{Change, Confirmation, Outcome, Preview};
+use crate::change::{self, Change, Confirmation, Outcome, Preview};
 use crate::command_line::CommandLine;
 use crate::context::Context;
 
@@ -23,20 +23,16 @@ impl Change for DeleteGroup {
     const PATH: &'static str = "/changes/delete-group";
 
     async fn preview(&mut self, context: &Arc<Context>) -> Result<Preview, Failure> {
-        let described = context.client.admin().describe_group(&self.name).await;
-        let group = described.map_err(|error| group_failure(&self.name, error))?;
-        if !group.members.is_empty() {
-            return Err(away::not_empty_failure(&group, "delete it"));
-        }
-        let topics = group.offsets.iter().map(|offset| &offset.topic).collect_set();
+        let plan = GroupDeletion::plan(&context.client, &self.name, &[]).await?;
         Ok(Preview {
             title: format!("Delete group {}?", self.name),
             effect: html! {
                 p {
-                    "The group loses its committed offsets in " (counted(group.offsets.len() as u64, "partition"))
-                    " of " (counted(topics.len() as u64, "topic")) ". No record is deleted. "
+                    "The group loses its committed offsets in " (counted(plan.partitions, "partition"))
+                    " of " (counted(plan.topics.len() as u64, "topic")) ". No record is deleted. "
                     "A consumer that joins under this name later starts as in a new group."
                 }
+                (change::render_needs(&plan.needs))
             },
             command: Some(CommandLine::new(&context.options.choice, "group delete").argument(&self.name)),
             confirmation: Confirmation::Destructive("Delete group"),

@@ -31,10 +31,10 @@ const SHARE_LAG_NOTE: &str = "The start offset is that of the oldest unfinished 
     so it can include transaction markers, aborted records and compacted records.";
 
 pub fn render_table(snapshot: &Snapshot, query: &Query) -> Html {
-    if snapshot.progress.is_empty() {
+    let mut sorted: Vec<_> = snapshot.all_partitions().collect();
+    if sorted.is_empty() {
         return view::empty_state("The group has committed no offset and reads no partition.");
     }
-    let mut sorted: Vec<_> = snapshot.progress.iter().collect();
     if query.sort == Some(Sort::Lag) {
         // A partition with an unknown lag comes first, because it may be the worst.
         sorted.sort_by_key(|progress| {
@@ -57,7 +57,10 @@ pub fn render_table(snapshot: &Snapshot, query: &Query) -> Html {
     html! {
         (view::table("Partitions", &columns, rows))
         (paging.links(|page| Query { page: Some(page), ..query.clone() }.address() + "#partitions"))
-        p.footnote { (note) }
+        p.footnote {
+            (note)
+            @if !snapshot.left.is_empty() { " The group's lag omits the topics to which no member subscribes." }
+        }
     }
 }
 

@@ -1,12 +1,13 @@
 //! Pauses and resumes a group, and waits for the members of a running one.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use maud::html;
 use quire_client::GroupChange;
 use quire_command::failure::Failure;
-use quire_command::group::running::{Step, StepTimer, describe_pause, describe_wait, find_unfetched};
+use quire_command::group::running::{Step, StepTimer, describe_pause, describe_wait, find_unmoved};
 use quire_command::group::{group_failure, snapshot, warnings};
 use quire_command::output::counted;
 use serde::{Deserialize, Serialize};
@@ -73,15 +74,24 @@ impl Change for PauseGroup {
             false => (admin.pause_group(&self.name).await, "Paused"),
         };
         let change = change.map_err(|error| group_failure(&self.name, error))?;
-        wait_for_members(context, &self.name, &change, format!("{verb} group {}.", self.name)).await
+        wait_for_members(
+            context,
+            &self.name,
+            &change,
+            &BTreeSet::new(),
+            format!("{verb} group {}.", self.name),
+        )
+        .await
     }
 }
 
 /// Returns the message `done` only if every member has followed the change. The group's page follows a change that is overdue.
+/// `moved` has the topics of a reset.
 pub(super) async fn wait_for_members(
     context: &Context,
     group: &str,
     change: &GroupChange,
+    moved: &BTreeSet<&str>,
     done: String,
 ) -> Result<Outcome, Failure> {
     let began = Instant::now();
@@ -96,7 +106,7 @@ pub(super) async fn wait_for_members(
         sleep(POLL_INTERVAL).await;
     }
 
-    Ok(match find_unfetched(&context.client.admin(), group).await {
+    Ok(match find_unmoved(&context.client.admin(), group, moved).await {
         Some(what) => Outcome::warning(format!("The offsets are written, but {what}.")),
         None => Outcome::done(done),
     })

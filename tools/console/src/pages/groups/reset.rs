@@ -1,5 +1,6 @@
 //! Resets a group's offsets. The confirmation carries the offsets of the dry run, because the end of a log keeps moving.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use maud::{Html, html};
@@ -198,6 +199,7 @@ impl Change for ResetGroup {
                 context,
                 &self.name,
                 &change,
+                &BTreeSet::new(),
                 "Cancelled the unfinished reset.".to_owned(),
             )
             .await;
@@ -221,7 +223,12 @@ impl Change for ResetGroup {
             reset.is_partial_undo = self.is_partial_undo;
             let change = context.client.admin().reset_running_group(&self.name, &reset).await;
             let change = change.map_err(|error| group_failure(&self.name, error))?;
-            return wait_for_members(context, &self.name, &change, message).await;
+            let moved = group
+                .offsets
+                .iter()
+                .filter(|it| reset.offsets.contains_key(&it.id) || reset.forget.contains(&it.id));
+            let moved = moved.map(|offset| offset.topic.as_str()).collect_set();
+            return wait_for_members(context, &self.name, &change, &moved, message).await;
         }
         reset::commit(&context.client, &self.name, &reset.offsets, &reset.forget, self.is_partial_undo)
             .await?;
@@ -306,6 +313,7 @@ fn dry_run(plan: &Plan) -> Html {
             }
             @if uncommitted > 0 { " It gets its first committed offset in " (counted(uncommitted, "partition")) "." }
         }
+        @for note in &plan.notes { p.notice.warning { (view::text(note)) } }
         (view::table("Dry run", &columns, rows))
         @if plan.changes.len() > ROWS_MAX {
             p.muted {
@@ -314,7 +322,6 @@ fn dry_run(plan: &Plan) -> Html {
             }
         }
         @if plan.costs().is_some() { p.muted { "These figures count offsets. With transactions or compaction, fewer records exist." } }
-        @for note in &plan.notes { p.notice.warning { (view::text(note)) } }
     }
 }
 

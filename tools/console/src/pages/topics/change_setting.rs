@@ -64,8 +64,8 @@ impl Change for ChangeSetting {
             new.as_deref(),
             Some(setting_of(&topic, settings::CLEANUP_POLICY_KEY)),
         );
-        let loss =
-            record_loss::describe(&admin, &topic, &[(key.to_owned(), new.clone())].collect_map()).await;
+        let warnings =
+            record_loss::list_warnings(&admin, &topic, &[(key.to_owned(), new.clone())].collect_map()).await;
         let effect = html! {
             p {
                 "From " (value_with_unit(key, old)) " to "
@@ -79,7 +79,10 @@ impl Change for ChangeSetting {
                 p.notice.warning {
                     "The brokers may delete existing records because of this change. Only an archive can bring those back."
                 }
-                @if let Some(loss) = &loss { p { "As the topic is now, " (view::text(loss)) "." } }
+                @if let Some((loss, readers)) = warnings.split_first() {
+                    p { "As the topic is now, " (view::text(loss)) "." }
+                    @for reader in readers { p.notice.warning { "warning: " (view::text(reader)) } }
+                }
             }
         };
         Ok(Preview {

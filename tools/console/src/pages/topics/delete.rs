@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use maud::{Html, html};
 use quire_command::failure::Failure;
+use quire_command::needs::{self, Records, Removal};
 use quire_command::output::{bytes, counted};
 use quire_command::topic::partitions::record_count;
 use quire_command::topic::readers;
@@ -50,6 +51,8 @@ impl Change for DeleteTopic {
         let notes = readers::before_deletion(&context.client.admin(), std::slice::from_ref(&self.topic))
             .await
             .sentences;
+        let needs =
+            needs::find(&context.client.admin(), Removal::Deletion, &[Records::all(&self.topic)]).await;
         Ok(Preview {
             title: format!("Delete topic {}?", self.topic),
             effect: html! {
@@ -63,6 +66,7 @@ impl Change for DeleteTopic {
                         "It keeps " (bytes(disk_bytes)) " on the disks until then; " code { "--purge" } " erases it at once."
                     }
                 }
+                (change::render_needs(&needs))
                 @for note in &notes { p.notice { (view::text(note)) } }
             },
             command: Some(command.flag("--yes", true)),

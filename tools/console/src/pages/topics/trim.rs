@@ -83,6 +83,7 @@ impl Change for TrimTopic {
         };
         // Such a command deletes more each time, so it must ask.
         let is_relative = matches!(before, Position::BeforeEnd(_)) || plan.reaches_log_end();
+        let needs = plan.find_needs(&context.client).await;
         let effect = html! {
             @if changed.is_empty() {
                 p { "The trim would delete no records." }
@@ -91,6 +92,7 @@ impl Change for TrimTopic {
                     "The trim deletes at most " strong { (counted(plan.deleted_records(), "record")) } " from "
                     (counted(changed.len() as u64, "partition")) ". They cannot be brought back."
                 }
+                (change::render_needs(&needs))
                 (plan_table(&COLUMNS, rows))
             }
             @if is_relative {

@@ -47,6 +47,11 @@ impl Image {
         self.copied_topics.iter()
     }
 
+    /// The ids of the clusters that have copied the topic.
+    pub fn standbys_of(&self, topic: &Topic) -> impl Iterator<Item = &String> {
+        self.copied_topics.get(&topic.public_id()).into_iter().flat_map(|copied| copied.standbys.keys())
+    }
+
     /// Whether the cluster of this id has copied the topic.
     pub fn was_copied_by(&self, topic: &Topic, cluster_id: &str) -> bool {
         self.copied_topics
