@@ -79,6 +79,7 @@ checks! {
     UncleanElection "unclean-election" Event,
     TransactionsCopied "transactions-copied" Event,
     RecordsSkipped "records-skipped" Event,
+    GroupLostRecords "group-lost-records" Event,
     ArchiveChanged "archive-changed" Event,
 
     DiskFilling "disk-filling" Warning,

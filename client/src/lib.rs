@@ -211,13 +211,13 @@ pub use admin::SentLettersMember;
 pub use admin::{
     Acl, AclCheck, AclOperation, Admin, Authority, Broker, BrokerDetails, BrokerLoad, BrokerState,
     BrokerStatus, ClusterDescription, ClusterReport, ClusterStatus, ElectionCandidate, ElectionPlan,
-    FeatureLevel, Finding, GroupDescription, GroupMember, GroupOffset, GroupProgress, GroupReport,
-    GroupReports, GroupSetting, GroupState, GroupSummary, Groups, InSyncCheck, KafkaAddress, MemberDetails,
-    MemberPartition, MissingMarkers, NewTopic, OpenTransaction, PartitionDescription, PartitionMove,
-    PendingOffset, Permissions, ProgressLog, RebalancePlan, RecordAges, RemovedMember, ReplicaLog,
-    RewoundOffset, Severity, SuspectReplica, TopicAlteration, TopicDefaults, TopicDescription, TopicSummary,
-    TransactionDescription, TransactionFilter, TransactionState, Transactions, UnwritableBroker, User,
-    WrongClock,
+    FeatureLevel, Finding, GroupDescription, GroupLoss, GroupMember, GroupOffset, GroupProgress, GroupReport,
+    GroupReports, GroupSetting, GroupState, GroupSummary, Groups, InSyncCheck, KafkaAddress, LossCause,
+    MemberDetails, MemberPartition, MissingMarkers, NewTopic, OpenTransaction, PartitionDescription,
+    PartitionMove, PendingOffset, Permissions, ProgressLog, RebalancePlan, RecordAges, RemovedMember,
+    ReplicaLog, RewoundOffset, Severity, SuspectReplica, TopicAlteration, TopicDefaults, TopicDescription,
+    TopicSummary, TransactionDescription, TransactionFilter, TransactionState, Transactions,
+    UnwritableBroker, User, WrongClock,
 };
 pub use admin::{
     DeletedTopic, DeletedTopics, HeldRecord, PurgeRemains, ShareGroupReport, ShareProgress, UndeletedTopic,

@@ -28,6 +28,7 @@ const ACTIONS: &[&str] = &[
     "group.config",
     "group.delete",
     "group.delete-offsets",
+    "group.dismiss",
     "group.pause",
     "group.reset",
     "group.resume",

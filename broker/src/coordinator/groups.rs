@@ -118,6 +118,13 @@ impl HostedCoordinator for GroupMachine {
                      more members"
                 );
             }
+            Notice::Lost { group, partition, loss } => {
+                tracing::error!(
+                    group = %group.escape_debug(), topic_id = %partition.topic, partition = partition.partition.0,
+                    cause = ?loss.cause, from = loss.offsets.start.0, to = loss.offsets.end.0,
+                    "a group has lost records"
+                );
+            }
             Notice::Evicted(EvictedGroup { group, owner, unused_since, offsets }) => {
                 let days = now.wall.0.saturating_sub(unused_since.0).max(0) / (24 * 60 * 60 * 1000);
                 tracing::warn!(

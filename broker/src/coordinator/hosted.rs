@@ -128,8 +128,17 @@ impl<M: HostedCoordinator> Runners<M> {
         &self,
         read: impl Fn(PartitionIndex, &Coordinator<M>) -> T + Clone + Send + 'static,
     ) -> Vec<T> {
+        self.inspect_where(|_| true, read).await
+    }
+
+    /// Like [`Self::inspect_all`] for the coordinators of some partitions.
+    pub(crate) async fn inspect_where<T: Send + 'static>(
+        &self,
+        is_wanted: impl Fn(&TopicPartition) -> bool,
+        read: impl Fn(PartitionIndex, &Coordinator<M>) -> T + Clone + Send + 'static,
+    ) -> Vec<T> {
         let mut replies = Vec::new();
-        for (id, queue) in self.lock_queues().iter() {
+        for (id, queue) in self.lock_queues().iter().filter(|(id, _)| is_wanted(id)) {
             let (read, index, (sender, reply)) = (read.clone(), id.partition, oneshot::channel());
             let inspect = move |coordinator: &Coordinator<M>| drop(sender.send(read(index, coordinator)));
             if queue.messages.try_send(Message::Inspect(Box::new(inspect))).is_ok() {

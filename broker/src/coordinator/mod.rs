@@ -16,10 +16,12 @@ pub(crate) mod topic;
 mod topic_cache;
 
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use quire_base::tasks::join_all;
 use quire_base::threads;
 use quire_engine::Time;
+use quire_engine::controller::{self, Feature};
 use quire_engine::group::coordinator::GroupMachine;
 use quire_engine::group::description::GroupOffsets;
 use quire_engine::group::records::CommittedOffset;
@@ -30,7 +32,9 @@ use quire_host::clock::{Clock, SystemClock};
 use quire_host::metadata_log::Metadata;
 use quire_protocol::batch::Marker;
 use quire_protocol::cut::GroupCut;
-use quire_protocol::{BrokerId, ErrorCode, LeaderEpoch, PartitionIndex, TopicPartition, limits};
+use quire_protocol::{
+    BrokerId, CollectBTree, ErrorCode, LeaderEpoch, OFFSETS_TOPIC, PartitionIndex, TopicPartition, limits,
+};
 use quire_shard::Partitions;
 use quire_shard::error::{RequestError, Result};
 use tokio::sync::mpsc;
@@ -41,6 +45,9 @@ use groups::GroupContext;
 pub(crate) use hosted::{CoordinatorLocation, HostedCoordinator, Runners};
 use recent::RecentEvents;
 pub(crate) use recent::{MemberTimeout, OffsetRewind};
+
+/// A member waits while the cluster's level is raised.
+const RAISE_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// A handle to this broker's group coordinators.
 #[derive(Clone)]
@@ -204,6 +211,50 @@ impl Coordinators {
     /// Returns the offsets of open transactions in the groups that this broker coordinates.
     pub(crate) async fn unstable_offsets(&self) -> Vec<UnstableOffset> {
         self.inspect_all(Groups::unstable_offsets).await
+    }
+
+    /// Whether all brokers can read a group's starts and losses, and the cluster's level does not admit them yet.
+    pub(crate) fn can_enable_losses(&self) -> bool {
+        let image = self.groups.metadata.image();
+        image.supports(Feature::GroupLosses) && image.level() < Feature::GroupLosses.level()
+    }
+
+    /// Raises the cluster's level before a group's first start or loss is stored. Without a controller, the groups go on without them.
+    pub(crate) async fn enable_losses(&self) {
+        if self.can_enable_losses() {
+            let raise = controller::Request::RaiseLevel { level: Feature::GroupLosses.level() };
+            let _ = timeout(RAISE_TIME_MAX, self.groups.metadata.propose(raise)).await;
+        }
+    }
+
+    /// Reads the memory of a group's coordinator. Returns `None` unless it is active on this broker.
+    pub(crate) async fn inspect_group<T: Send + 'static>(
+        &self,
+        group: &str,
+        read: impl Fn(&Groups) -> T + Clone + Send + 'static,
+    ) -> Option<T> {
+        let partition = self.locate(group).ok()?.partition;
+        self.groups
+            .inspect_where(|id| *id == partition, move |_, coordinator| read(coordinator.groups()))
+            .await
+            .pop()
+    }
+
+    /// Like [`Self::inspect_all`]. Also returns whether every coordinator that this broker leads has responded.
+    pub(crate) async fn inspect_led<T: Send + 'static>(
+        &self,
+        read: impl Fn(&Groups) -> Vec<T> + Clone + Send + 'static,
+    ) -> (Vec<T>, bool) {
+        let image = self.groups.metadata.image();
+        let partitions =
+            image.topic_named(OFFSETS_TOPIC).into_iter().flat_map(|topic| topic.partitions.iter());
+        let led = partitions.filter(|partition| partition.leader == Some(self.groups.broker));
+        let led = led.map(|partition| partition.index).collect_set();
+
+        let is_led = |id: &TopicPartition| led.contains(&id.partition);
+        let found = self.groups.inspect_where(is_led, move |_, coordinator| read(coordinator.groups())).await;
+        let is_complete = found.len() == led.len();
+        (found.into_iter().flatten().collect(), is_complete)
     }
 
     /// Reads the memory of the active coordinators that respond in time. It may hold uncommitted changes.

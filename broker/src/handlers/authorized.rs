@@ -10,6 +10,7 @@
 use std::marker::PhantomData;
 use std::sync::Arc;
 
+use quire_engine::group::LogBounds;
 use quire_host::clock::{Clock, SystemClock};
 use quire_protocol::batch::TimestampLimits;
 use quire_protocol::topic_config::archive::is_on;
@@ -183,6 +184,22 @@ impl<'a, P> AuthorizedPartition<'a, P> {
 
     pub(crate) fn log_start(&self) -> Offset {
         self.handle.log_start()
+    }
+
+    /// Returns the offset below which compaction may have removed tombstones.
+    pub(crate) fn tombstones_to(&self) -> Offset {
+        self.handle.reader().compaction_bounds().removed_to
+    }
+
+    pub(crate) fn bounds(&self) -> LogBounds {
+        let reader = self.handle.reader();
+        LogBounds {
+            start: self.log_start(),
+            end: reader.high_watermark(),
+            tombstones_to: self.tombstones_to(),
+            has_transactions: reader.has_transactions(),
+            first_record_age: None,
+        }
     }
 
     /// Returns the first offset that can be read without the archive.

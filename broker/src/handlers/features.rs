@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::group_gaps::GroupGaps;
 use super::group_lag::LagMeter;
 use super::kept_positions::KeptPositions;
 use super::login::LoginState;
@@ -25,6 +26,7 @@ pub(crate) struct Features {
     pub(crate) audit: Option<AuditLog>,
     pub(crate) certificates: Arc<Certificates>,
     pub(crate) coordinators: Coordinators,
+    pub(crate) gaps: Arc<GroupGaps>,
     pub(crate) joins: Arc<JoinServer>,
     pub(crate) kept_positions: KeptPositions,
     pub(crate) lag: LagMeter,

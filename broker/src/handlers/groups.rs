@@ -12,11 +12,13 @@ use quire_engine::group::description::{GroupDescription, GroupSummary};
 use quire_engine::group::records::{CommittedOffset, Protocol};
 use quire_engine::group::request::{
     Commit, CommitOutcome, DeleteOffsets, DeleteOutcome, FetchOffsets, Heartbeat, HeartbeatResponse,
-    HoldAction, HoldRequest, Request, ResetOffsets, Response,
+    HoldAction, HoldRequest, OffsetChange, Request, ResetOffsets, Response,
 };
 use quire_engine::group::{CoordinatorError, Generation, ShareRequest, ShareResponse};
 use quire_protocol::transaction::TransactionErrorKind;
-use quire_protocol::{ErrorCode, OFFSETS_TOPIC, PartitionIndex, TopicId, TopicPartition, group_name};
+use quire_protocol::{
+    ErrorCode, OFFSETS_TOPIC, PartitionIndex, Timestamp, TopicId, TopicPartition, group_name,
+};
 
 pub(crate) use super::access::GroupAction;
 use quire_shard::error::{RequestError, Result};
@@ -25,7 +27,7 @@ use super::access::{self, Operation, Resource, group_topics};
 use super::audit::{self, PendingChange};
 use super::caller::Caller;
 use super::group_lag::find_starts;
-use super::{kept_positions, share};
+use super::{group_gaps, kept_positions, share};
 use crate::coordinator::{CoordinatorLocation, MemberTimeout, OffsetRewind, topic};
 
 /// A group that the caller may use for one action.
@@ -65,6 +67,8 @@ impl<'a> AuthorizedGroup<'a> {
     /// topics that the caller may describe.
     pub(crate) async fn send_raw(&self, request: Request) -> Result<Response, CoordinatorError> {
         let context = &self.caller.context;
+        group_gaps::prepare_kafka_request(context, &request).await;
+        let reset = partitions_reset_by(&request);
         let fetches_all = matches!(
             request,
             Request::FetchOffsets(FetchOffsets { partitions: None, .. })
@@ -76,6 +80,9 @@ impl<'a> AuthorizedGroup<'a> {
             audit::record_foreign_member(self.caller, self.name);
         }
         let mut response = change.finish_in_group(result)?;
+        if !reset.is_empty() {
+            Box::pin(group_gaps::accept_removed_tombstones(context, &self.name.into(), reset)).await;
+        }
         if fetches_all
             && let Response::Offsets(offsets) | Response::StableOffsets { offsets, .. } = &mut response
         {
@@ -115,6 +122,8 @@ impl<'a> AuthorizedGroup<'a> {
             Response::Description(mut description) => {
                 let image = self.caller.image();
                 description.offsets.retain(|(id, _)| !image.is_soft_deleted(id.topic));
+                description.starts.retain(|(id, _)| image.topic(id.topic).is_some());
+                description.losses.retain(|(id, _)| image.topic(id.topic).is_some());
                 description.shares.retain(|(id, _)| !image.is_soft_deleted(id.topic));
                 Ok(description)
             }
@@ -198,6 +207,7 @@ pub(crate) async fn fetch(
     let group = Arc::clone(&fetch.group);
     let group = AuthorizedGroup::open(caller, GroupAction::Describe, &group)?;
     check_partitions(caller, Operation::Describe, fetch.partitions.iter().flatten().copied())?;
+    Box::pin(group_gaps::prepare_native_fetch(&caller.context, &fetch)).await;
     match group.send(Request::FetchStableOffsets(fetch)).await? {
         Response::StableOffsets { mut offsets, unstable } => {
             let image = caller.image();
@@ -275,6 +285,8 @@ pub(crate) async fn describe_members(caller: &Caller, group: &str) -> Result<Box
     }
     description.offsets.clear();
     description.pending.clear();
+    description.starts.clear();
+    description.losses.clear();
     Ok(description)
 }
 
@@ -293,6 +305,7 @@ pub(crate) async fn reset(caller: &Caller, reset: ResetOffsets, as_share_group: 
     if as_share_group {
         set_up_share_group(caller, &group).await?;
     }
+    let chosen = Vec::from_iter(reset.offsets.iter().map(|offset| offset.partition));
     let request = if as_share_group || authorized.is_share_group().await? {
         let ResetOffsets { group, offsets, forget, is_partial_undo, principal } = reset;
         let starts = Vec::from_iter(offsets.iter().map(|it| (it.partition, it.offset)));
@@ -302,7 +315,10 @@ pub(crate) async fn reset(caller: &Caller, reset: ResetOffsets, as_share_group: 
         Request::ResetOffsets(reset)
     };
     match authorized.send(request).await? {
-        Response::Done | Response::Share(ShareResponse::Done) => Ok(()),
+        Response::Done | Response::Share(ShareResponse::Done) => {
+            Box::pin(group_gaps::accept_removed_tombstones(&caller.context, &group, chosen)).await;
+            Ok(())
+        }
         _ => Err(unexpected_response()),
     }
 }
@@ -339,6 +355,12 @@ pub(crate) async fn hold(caller: &Caller, group: &str, action: HoldAction) -> Re
         group_topics::check_all(caller, &caller.image(), Operation::Read, &description)?;
     }
 
+    // The members may read from the new offsets before the coordinator has responded.
+    if let HoldAction::Reset { offsets, .. } = &action {
+        let chosen = offsets.iter().map(|offset| offset.partition).collect();
+        Box::pin(group_gaps::accept_removed_tombstones(&caller.context, &group.into(), chosen)).await;
+    }
+
     let mut starts = Box::pin(find_starts(&caller.context, &description, &action)).await;
     // A reset's permission was checked only for the topics that it names.
     starts.retain(|(id, _)| {
@@ -353,6 +375,18 @@ pub(crate) async fn hold(caller: &Caller, group: &str, action: HoldAction) -> Re
         Response::Done => Ok(()),
         _ => Err(unexpected_response()),
     }
+}
+
+/// Dismisses a group's losses in these partitions, except those that were stored after `until`.
+pub(crate) async fn dismiss_losses(
+    caller: &Caller,
+    group: &str,
+    partitions: Vec<TopicPartition>,
+    until: Timestamp,
+) -> Result<()> {
+    let authorized = AuthorizedGroup::open(caller, GroupAction::Reset, group)?;
+    check_partitions(caller, Operation::Describe, partitions.iter().copied())?;
+    authorized.send(Request::DismissLosses { group: group.into(), partitions, until }).await.map(drop)
 }
 
 /// Deletes a group without members. The caller must also be allowed to consume the topics that it reads for others.
@@ -387,8 +421,9 @@ pub(crate) async fn delete_offsets(caller: &Caller, group: &str, topic: TopicId)
             allows_members: true,
         })
     } else {
-        let partitions =
-            description.offsets.iter().map(|(id, _)| *id).filter(|id| id.topic == topic).collect();
+        let started = description.starts.iter().map(|(id, _)| *id);
+        let partitions = description.offsets.iter().map(|(id, _)| *id).chain(started);
+        let partitions = partitions.filter(|id| id.topic == topic).collect();
         Request::DeleteOffsets(DeleteOffsets { group: group.into(), partitions })
     };
     match authorized.send(request).await? {
@@ -402,6 +437,13 @@ pub(crate) async fn delete_offsets(caller: &Caller, group: &str, topic: TopicId)
         Response::OffsetsDeleted(_) | Response::Share(ShareResponse::Deleted(_)) => Ok(()),
         _ => Err(unexpected_response()),
     }
+}
+
+/// Returns the partitions that one of Kafka's tools resets with this request.
+fn partitions_reset_by(request: &Request) -> Vec<TopicPartition> {
+    let Request::Commit(commit) = request else { return Vec::new() };
+    let reset = commit.offsets.iter().filter(|offset| offset.change == OffsetChange::Reset);
+    reset.map(|offset| offset.partition).collect()
 }
 
 /// Checks only the length. The coordinator applies the rules for new names, because a Kafka client may have

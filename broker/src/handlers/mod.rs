@@ -22,6 +22,7 @@ pub(crate) mod features;
 pub(crate) mod fetch;
 pub(crate) mod findings;
 pub(crate) mod group_config;
+pub(crate) mod group_gaps;
 pub(crate) mod group_lag;
 pub(crate) mod groups;
 pub(crate) mod hanging_transactions;

@@ -17,6 +17,7 @@ use quire_shard::error::{RequestError, Result};
 use super::access::{self, Operation, Resource};
 use super::caller::Caller;
 use super::context::Context;
+use super::group_gaps::losses::{self, LossFinding};
 use super::outages;
 use super::share::refused_copies;
 use super::{findings, resources};
@@ -40,6 +41,7 @@ pub(crate) struct Status {
     pub(crate) disk: Option<DiskSpace>,
     pub(crate) conditions: Vec<Finding>,
     pub(crate) events: Vec<Event>,
+    pub(crate) losses: Vec<LossFinding>,
 }
 
 #[derive(Debug, Default)]
@@ -110,6 +112,7 @@ pub(crate) async fn status(caller: &Caller) -> Result<Status> {
         disk,
         conditions,
         events: findings::events(context, &image, is_named),
+        losses: losses::findings(&losses::lost_records(context, &image).await, is_named),
         image,
     })
 }

@@ -16,6 +16,7 @@ use crate::cluster::{Cluster, ClusterOptions};
 use crate::config::Config;
 use crate::coordinator::Coordinators;
 use crate::handlers::features::Features;
+use crate::handlers::group_gaps::GroupGaps;
 use crate::handlers::kept_positions::KeptPositions;
 use crate::handlers::{group_lag, login};
 use crate::metrics::Metrics;
@@ -139,6 +140,7 @@ pub(super) fn start(
         restore_points,
         shares: Shares::start(shares, stopping),
         coordinators: groups.clone(),
+        gaps: GroupGaps::start(cluster, groups.clone()),
         mirrors: mirror::start(
             settings,
             cluster,

@@ -8,10 +8,11 @@ use prost::Message;
 use quire_base::tasks::join_all;
 use quire_base::threads::spawn_task;
 use quire_engine::group::{Request, Response, ShareRequest, ShareResponse, ShareToken};
-use quire_engine::share::ShareState;
+use quire_engine::share::{DeletedRecords, ShareState};
 use quire_protocol::rpc::peer::share_outcome::Kind;
 use quire_protocol::rpc::peer::{
-    Failure, ShareOperation, ShareOutcome, ShareStatesRequest, ShareStatesResponse, request, response,
+    DeletedOffsets, Failure, ShareOperation, ShareOutcome, ShareStatesRequest, ShareStatesResponse, request,
+    response,
 };
 use quire_protocol::{
     BrokerId, ErrorCode, LeaderEpoch, Offset, PartitionIndex, TopicId, TopicPartition, limits,
@@ -161,6 +162,12 @@ async fn respond(coordinators: &Coordinators, request: ShareStatesRequest) -> Ve
 
 async fn send_locally(coordinators: &Coordinators, request: ShareRequest) -> Result<ShareResponse> {
     let group = request.group().clone();
+    if let ShareRequest::Load { tombstones_to: Offset(1..), .. }
+    | ShareRequest::Write { tombstones_to: Offset(1..), .. }
+    | ShareRequest::Write { deleted: Some(_), .. } = request
+    {
+        coordinators.enable_losses().await;
+    }
     match coordinators.send(LEADERS_ACCOUNT, &group, Request::Share(request)).await? {
         Response::Share(response) => Ok(response),
         _ => Err(malformed_error()),
@@ -175,12 +182,21 @@ fn encode_request(request: &ShareRequest) -> ShareOperation {
         ..ShareOperation::default()
     };
     match request {
-        ShareRequest::Load { partition, leader_epoch, initial, .. } => ShareOperation {
+        ShareRequest::Load { partition, leader_epoch, initial, tombstones_to, .. } => ShareOperation {
+            tombstones_to: tombstones_to.0,
             leader_epoch: leader_epoch.0,
             initial: initial.map(|offset| offset.0),
             ..on(partition)
         },
-        ShareRequest::Write { partition, token, sequence, state, given_up, .. } => ShareOperation {
+        ShareRequest::Write {
+            partition, token, sequence, state, given_up, deleted, tombstones_to, ..
+        } => ShareOperation {
+            tombstones_to: tombstones_to.0,
+            deleted: deleted.as_ref().map(|DeletedRecords { offsets, count }| DeletedOffsets {
+                from: offsets.start.0,
+                to: offsets.end.0,
+                count: *count,
+            }),
             given_up: *given_up,
             token: Some(token.0),
             sequence: *sequence,
@@ -207,7 +223,11 @@ fn decode_request(operation: ShareOperation) -> Result<ShareRequest> {
         state,
         given_up,
         details,
+        deleted,
+        tombstones_to,
     } = operation;
+    let offset = |number| Offset(number).min(Offset::MAX);
+    let tombstones_to = offset(tombstones_to);
     let topic = TopicId::from_slice(&topic_id).ok_or_else(malformed_error)?;
     let group = group.into();
     let partition = TopicPartition { topic, partition: PartitionIndex(partition) };
@@ -217,6 +237,7 @@ fn decode_request(operation: ShareOperation) -> Result<ShareRequest> {
             partition,
             leader_epoch: LeaderEpoch(leader_epoch),
             initial: initial.map(Offset),
+            tombstones_to,
         },
         (Some(token), Some(state)) => ShareRequest::Write {
             group,
@@ -225,6 +246,11 @@ fn decode_request(operation: ShareOperation) -> Result<ShareRequest> {
             sequence,
             state: decode_state(&state, &details)?,
             given_up,
+            deleted: deleted.map(|DeletedOffsets { from, to, count }| DeletedRecords {
+                offsets: offset(from)..offset(to),
+                count,
+            }),
+            tombstones_to,
         },
         (Some(token), None) => ShareRequest::Check { group, partition, token },
     })

@@ -83,7 +83,14 @@ impl LedShare {
         let group = &self.account.group;
         let partition = self.log.id();
         let leader_epoch = self.leader_epoch;
-        let request = |initial| ShareRequest::Load { group: group.clone(), partition, leader_epoch, initial };
+        let tombstones_to = self.tombstones_to();
+        let request = |initial| ShareRequest::Load {
+            group: group.clone(),
+            partition,
+            leader_epoch,
+            initial,
+            tombstones_to,
+        };
         lock(&self.state).token = TokenStatus::Checking;
         let mut response = self.send(request(None)).await?;
         if response == ShareResponse::NoState {
@@ -116,6 +123,10 @@ impl LedShare {
         }
     }
 
+    fn tombstones_to(&self) -> Offset {
+        self.log.reader().compaction_bounds().removed_to
+    }
+
     /// Boxed, to keep the task of an idle partition small.
     async fn send(&self, request: ShareRequest) -> Result<ShareResponse> {
         Box::pin(self.shares.store.send(request)).await
@@ -133,7 +144,18 @@ impl LedShare {
         match machine.take_write(self.shares.clock.now().time) {
             Some(state) => {
                 let given_up = machine.take_given_up();
-                Some(ShareRequest::Write { group, partition, token, sequence, state, given_up })
+                let deleted = machine.take_deleted();
+                let tombstones_to = self.tombstones_to();
+                Some(ShareRequest::Write {
+                    group,
+                    partition,
+                    token,
+                    sequence,
+                    state,
+                    given_up,
+                    deleted,
+                    tombstones_to,
+                })
             }
             None => (locked.token == TokenStatus::Checking).then_some(ShareRequest::Check {
                 group,

@@ -16,6 +16,7 @@ use quire_protocol::{
 use tokio::time::timeout;
 
 use super::each_broker::{PER_BROKER_TIMEOUT, with_broker_timeout};
+use super::group_losses::{GroupLoss, decode_loss, decode_unknown_start};
 use super::running_groups::{
     GroupPause, LastReset, PendingGroupChange, decode_last_reset, decode_pause, decode_pending_change,
 };
@@ -113,6 +114,11 @@ pub struct GroupReport {
     /// The partitions whose new offsets no member had fetched when the last live reset ended, so that the members may still have their old
     /// positions. Empty after another broker became the coordinator.
     pub unfetched: Vec<MemberPartition>,
+    /// The losses that have not been dismissed, by partition.
+    pub losses: Vec<GroupLoss>,
+    /// The partitions that had records when a Kafka consumer got them, and in which the group has not committed since. Each has the
+    /// end of its log at that time: a consumer that restarts with `auto.offset.reset=latest` skips the records from there on.
+    pub unknown_starts: BTreeMap<TopicPartition, Offset>,
     /// The ids of the live resets whose offsets the coordinator has written recently.
     pub(super) written_resets: Vec<u64>,
 }
@@ -743,6 +749,8 @@ pub(super) fn decode_report(answer: control::DescribeGroupResponse) -> Result<Gr
         removed: answer.removed.into_iter().map(decode_removed_member).collect(),
         rewound: answer.rewound.into_iter().map(decode_rewound_offset).collect(),
         member_details,
+        losses: answer.losses.iter().filter_map(decode_loss).collect(),
+        unknown_starts: answer.unknown_starts.iter().filter_map(decode_unknown_start).collect_map(),
         pending: answer.pending.into_iter().map(decode_pending_offset).collect(),
         share: answer.share.map(decode_share_report),
         pause,

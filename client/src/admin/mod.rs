@@ -22,6 +22,7 @@ mod deleted_topics;
 mod each_broker;
 mod elections;
 mod group_config;
+mod group_losses;
 mod groups;
 mod logs;
 pub(crate) mod mirrors;
@@ -72,6 +73,7 @@ pub use users::{Authority, User};
 pub use defaults::TopicDefaults;
 pub use deleted_topics::{DeletedTopic, DeletedTopics, PurgeRemains, UndeletedTopic};
 pub use elections::{ElectionCandidate, ElectionPlan};
+pub use group_losses::{GroupLoss, LossCause};
 pub use groups::{
     GroupDescription, GroupMember, GroupOffset, GroupProgress, GroupReport, GroupState, GroupSummary, Groups,
     MemberDetails, MemberPartition, PendingOffset, ProgressLog, RemovedMember, RewoundOffset,

@@ -90,6 +90,8 @@ pub struct Finding {
     pub event_number: Option<u64>,
     /// When the cluster stored the event.
     pub event_at: Option<Timestamp>,
+    /// Of a group's losses: the group for [`Admin::dismiss_group_losses`](super::Admin::dismiss_group_losses).
+    pub group: Option<String>,
 }
 
 /// What a [`Finding`] means for the operator.
@@ -183,8 +185,17 @@ impl Finding {
             _ if finding.needs_action => Severity::Error,
             _ => Severity::Warning,
         };
-        let control::Finding { summary, detail, needs_action, check, event_number, event_at, advice, .. } =
-            finding;
+        let control::Finding {
+            summary,
+            detail,
+            needs_action,
+            check,
+            event_number,
+            event_at,
+            advice,
+            group,
+            ..
+        } = finding;
         let detail = Sentence::decode(detail, advice.as_ref());
         let command = detail.commands().next().cloned();
         Finding {
@@ -197,6 +208,7 @@ impl Finding {
             severity,
             event_number,
             event_at: event_at.map(Timestamp),
+            group,
         }
     }
 

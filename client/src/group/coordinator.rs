@@ -183,7 +183,9 @@ impl Coordinator {
             CoordinatorKind::Group => {
                 let operation = match next {
                     request::Body::DescribeGroup(_) => Operation::Describe.code(),
-                    request::Body::ResetOffsets(_) | request::Body::HoldGroup(_) => Operation::Alter.code(),
+                    request::Body::ResetOffsets(_)
+                    | request::Body::HoldGroup(_)
+                    | request::Body::DismissLosses(_) => Operation::Alter.code(),
                     request::Body::DeleteGroup(_) => Operation::Delete.code(),
                     _ => 0,
                 };

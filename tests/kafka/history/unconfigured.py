@@ -19,6 +19,7 @@ from harness.processes import Process, kill, start, wait_for
 from harness.quire import binary
 from harness.records import Record
 
+from . import deployments
 from .faults import Fault, Faults
 from .hosts import HOSTS, Hosts
 
@@ -138,9 +139,10 @@ def install() -> dict[str, list[object]]:
 def run(cluster: Hosts, random: Random) -> None:
     with contextlib.ExitStack() as stack:
         applications: list[Application] = [RustApplication(cluster, stack)]
-        for name, command in install().items():
-            driver = stack.enter_context(Driver(command, cluster.folder / f"{name}.log"))
-            applications.append(KafkaApplication(cluster, name, driver))
+        drivers = {name: stack.enter_context(Driver(command, cluster.folder / f"{name}.log")) for name, command in install().items()}
+        deployments.run(cluster, drivers)
+
+        applications += [KafkaApplication(cluster, name, driver) for name, driver in drivers.items()]
         for one in applications:
             cluster("topic", "create", one.topic, "--partitions", PARTITIONS)
 

@@ -18,6 +18,7 @@ use quire_command::position::reject_time_as_offset;
 use super::at_end::CaughtUpNotice;
 use super::availability::report_outages;
 use super::ends::EndOffsets;
+use super::losses::EarlierLosses;
 use super::{
     ConsumeArgs, OutputFormat, RECORDS_PER_STOP_CHECK, ReadRange, RecordSelection, RecordWriter, StopReason,
     note_stop,
@@ -52,6 +53,7 @@ pub(super) async fn consume(
         true => Some(EndOffsets::fetch(client, group, &topic, args.isolation()).await?),
         false => None,
     };
+    let losses = EarlierLosses::fetch(client, group, &args.topic).await;
     let has_lost = Arc::new(AtomicBool::new(false));
     let on_loss = Arc::clone(&has_lost);
     let mut builder = client
@@ -106,8 +108,7 @@ pub(super) async fn consume(
     gaps += consumer.monitor().stats().truncations;
     let left = consumer.leave().await;
     let written = counted(writer.records - writer.out.pending_records(), "record");
-    // The group has committed past the loss, so no later run reports it.
-    let loss = (gaps > 0).then(|| Failure::failed("records were lost, as the warnings above say"));
+    let loss = losses.check(gaps > 0).await;
     let ending = match (ending.and_then(|ending| drained.map(|_| ending).map_err(Failure::from)), &loss) {
         (Err(Failure::OutputClosed), Some(loss)) => return Err(loss.clone()),
         (Err(Failure::OutputClosed), None) => return Ok(writer.skipped.exit_code(Exit::Done)),

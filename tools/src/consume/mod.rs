@@ -4,6 +4,7 @@ mod at_end;
 mod availability;
 mod ends;
 mod group;
+mod losses;
 mod range;
 mod selection;
 mod share;

@@ -10,6 +10,7 @@ use quire_command::output::{self, counted};
 use quire_command::signals::StopSignals;
 use tokio::sync::{mpsc, oneshot};
 
+use super::losses::EarlierLosses;
 use super::{ConsumeArgs, OutputFormat, ReadRange, RecordSelection, RecordWriter, StopReason, note_stop};
 use crate::stdout_buffer::StdoutBuffer;
 
@@ -30,6 +31,7 @@ pub(super) async fn consume(
     let topic = client.admin().describe_topic_metadata(&args.topic).await;
     topic.map_err(|error| connect::topic_failure(&args.topic, error))?;
 
+    let losses = EarlierLosses::fetch(client, group, &args.topic).await;
     let (sender, records) = mpsc::channel(RECORDS_PER_WRITE);
     let handler = async move |record: Attempt| {
         let (accept, accepted) = oneshot::channel();
@@ -57,7 +59,11 @@ pub(super) async fn consume(
     stop.exit_on_ctrl_c_after(super::group::LEAVE_TIMEOUT);
     let ended = running.await;
     let written = counted(writer.records - writer.out.pending_records(), "record");
-    let ending = ending?;
+    let loss = losses.check(false).await;
+    let ending = match (ending, &loss) {
+        (Err(Failure::OutputClosed), Some(loss)) => return Err(loss.clone()),
+        (ending, _) => ending?,
+    };
     note_stop(client, &written, ending, args, range).await;
     match ended {
         Err(error @ PoolError::Leave(_)) if handle.stats().lost_records == 0 => {
@@ -76,7 +82,7 @@ pub(super) async fn consume(
             Exit::Failed
         }
     };
-    Ok(selection.exit_code(exit))
+    loss.map_or(Ok(selection.exit_code(exit)), Err)
 }
 
 async fn write_records(

@@ -29,6 +29,7 @@ mod errors;
 mod findings;
 mod foreign_input;
 mod forwarded;
+mod group_losses;
 mod groups;
 mod help;
 mod incidents;

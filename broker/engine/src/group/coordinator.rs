@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use quire_protocol::{CollectBTree, Offset, TopicId};
+use quire_protocol::{CollectBTree, Offset, TopicId, TopicPartition};
 
 use super::classic::{ClassicTimers, TransitionOutput};
 use super::description::{GroupDescription, GroupState, MemberState};
@@ -15,7 +15,7 @@ use super::hold::Initiator;
 use super::hold_timers::{HoldStep, HoldTimers};
 use super::markers::RecentMarkers;
 use super::records::{
-    DecodeError, Generation, HoldPhase, LastReset, MemberKind, NO_OP_KEY, Phase, Positions, Record,
+    DecodeError, Generation, HoldPhase, LastReset, Loss, MemberKind, NO_OP_KEY, Phase, Positions, Record,
 };
 use super::refresh::{RecentGrowth, RefreshQueue};
 use super::request::{Heartbeat, HoldRequest, Request};
@@ -65,6 +65,15 @@ pub enum Notice {
     },
     /// An empty group was evicted with its offsets, because its owner exceeded its quota.
     Evicted(EvictedGroup),
+    /// A group has passed records without processing them.
+    Lost {
+        /// The group id.
+        group: Arc<str>,
+        /// The partition.
+        partition: TopicPartition,
+        /// The group's losses of that cause in the partition.
+        loss: Loss,
+    },
 }
 
 /// Decides the requests for the groups of one partition.
@@ -505,7 +514,14 @@ impl GroupMachine {
     fn append_in_chunks(&mut self, now: Now, records: &[Record], chunk: usize, output: &mut Output) {
         let Some(first) = records.first() else { return };
         if records.iter().any(|record| {
-            !matches!(record, Record::Offset { .. } | Record::Pending { .. } | Record::Share { .. })
+            !matches!(
+                record,
+                Record::Offset { .. }
+                    | Record::Pending { .. }
+                    | Record::Share { .. }
+                    | Record::Start { .. }
+                    | Record::Losses { .. }
+            )
         }) {
             let id = first.group().clone();
             self.sessions.update(now.time, &id, self.groups.group(&id), records);
@@ -515,6 +531,17 @@ impl GroupMachine {
             }
             if records.iter().any(|record| matches!(record, Record::Group { value: Some(_), .. })) {
                 self.reassigned.insert(id);
+            }
+        }
+        for record in records {
+            if let Record::Losses { group, partition, value: Some(losses) } = record {
+                for loss in losses.open.iter().filter(|loss| loss.at >= now.wall) {
+                    output.notify(Notice::Lost {
+                        group: group.clone(),
+                        partition: *partition,
+                        loss: loss.clone(),
+                    });
+                }
             }
         }
         records.chunks(chunk).for_each(|records| output.append(records.iter().map(Record::encode)));

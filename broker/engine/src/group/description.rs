@@ -11,8 +11,8 @@ use super::Groups;
 use super::assignment::Assignor;
 use super::classic::subscription::{self, TopicDecoder};
 use super::records::{
-    ClassicMember, ClassicProtocol, CommittedOffset, Generation, GivenUp, Hold, LastReset, MemberKind,
-    MemberRecord, Pause, PendingOffset, Phase, Protocol, ShareRecord,
+    ClassicMember, ClassicProtocol, CommittedOffset, Generation, GivenUp, Hold, LastReset, Loss, MemberKind,
+    MemberRecord, Pause, PendingOffset, Phase, Protocol, ShareRecord, Start,
 };
 use super::state::Group;
 use super::topics::{Partitions, TopicNames, Topics};
@@ -108,6 +108,10 @@ pub struct GroupDescription {
     pub last_reset: Option<Box<LastReset>>,
     /// How many partitions were removed from `last_reset`, although a later undo can still take them back.
     pub omitted_reset_partitions: usize,
+    /// The starts of the partitions without a committed offset, sorted by partition.
+    pub starts: Vec<(TopicPartition, Start)>,
+    /// The losses that no operator has dismissed, sorted by partition.
+    pub losses: Vec<(TopicPartition, Loss)>,
 }
 
 /// The description of a member.
@@ -147,6 +151,8 @@ impl GroupDescription {
         self.offsets.retain(|(id, _)| is_shown(id));
         self.pending.retain(|(id, ..)| is_shown(id));
         self.shares.retain(|(id, _)| is_shown(id));
+        self.starts.retain(|(id, _)| is_shown(id));
+        self.losses.retain(|(id, _)| is_shown(id));
         if let Some(reset) = &mut self.last_reset {
             reset.previous.retain(|id, _| is_shown(id));
         }
@@ -334,6 +340,13 @@ impl Group {
             written_resets: Vec::new(),
             last_reset: self.last_reset.clone(),
             omitted_reset_partitions: 0,
+            starts: self
+                .starts
+                .iter()
+                .filter(|(id, _)| !self.offsets.contains_key(id))
+                .map(|(id, start)| (*id, *start))
+                .collect(),
+            losses: self.open_losses(),
             unassigned: Partitions::new(),
             members: native.chain(classic).collect(),
             offsets: self.offsets.iter().map(|(id, committed)| (*id, committed.clone())).collect(),
@@ -397,6 +410,7 @@ impl Group {
                 principal: Some(member.principal.clone()),
                 kind: MemberKind::Consumer,
                 pattern: None,
+                running_since: member.running_since,
             },
             epoch: self.generation(),
             target: assigned.clone(),

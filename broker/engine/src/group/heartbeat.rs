@@ -48,7 +48,10 @@ impl Groups {
     }
 
     fn join(&mut self, now: Timestamp, request: Heartbeat) -> HeartbeatResult {
-        let record = self.joining_member(&request)?;
+        let rejoining =
+            self.group(&request.group).and_then(|state| state.native().members.get(&request.member));
+        let running_since = rejoining.and_then(|known| known.running_since).or(Some(now));
+        let record = MemberRecord { running_since, ..self.joining_member(&request)? };
         let predecessor = self.check_join(&request, &record.topics)?;
         let known = predecessor.as_ref().unwrap_or(&request.member);
         self.check_growth_quota(&request.group, known, &record)?;
@@ -181,6 +184,7 @@ impl Groups {
             principal: Some(request.principal.clone()),
             kind: request.kind,
             pattern: None,
+            running_since: None,
         };
         record.with_subscription(request.topics.as_deref(), request.pattern.as_ref())
     }
@@ -226,6 +230,7 @@ impl Groups {
         self.member(&request.group, &request.member)?;
         self.check_principal(&request.group, &request.member, &request.principal)?;
         let mut change = GroupUpdate::of(self, &request.group, now);
+        change.release_starts_of(&request.member);
         change.remove_member(&request.member);
         change.start_generation();
         Ok((change.finish(), Response::Left))
@@ -244,6 +249,7 @@ impl Groups {
             ..CurrentAssignment::default()
         };
         let mut change = GroupUpdate::of(self, &request.group, now);
+        change.release_starts_of(&request.member);
         change.put_current_assignment(&request.member, Some(away));
         Ok((change.finish(), Response::Left))
     }

@@ -270,7 +270,7 @@ impl Group {
         members.flat_map(|member| self.assigned_partitions(member, topics)).collect_set()
     }
 
-    fn assigned_partitions(&self, member: &str, topics: &Topics) -> Partitions {
+    pub(super) fn assigned_partitions(&self, member: &str, topics: &Topics) -> Partitions {
         if !self.is_classic() {
             return self.current_assignment(member).assigned.clone();
         }

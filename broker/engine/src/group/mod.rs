@@ -13,7 +13,8 @@
 //!
 //! [`Groups`] is the replicated state. Membership is in `heartbeat`, offsets in `offsets`, those of open transactions in `pending`.
 //! [`assignment`] computes target assignments, and `member` reconciles towards them. [`coordinator`] adds the timers.
-//! `hold` pauses and moves running groups.
+//! `hold` pauses and moves running groups. `starts` decides where a group without an offset begins, and `losses` stores the records
+//! that it has passed.
 //!
 //! Requests change the state at once, and responses wait for the commit, so there is no separate pending
 //! state. If an append fails or the leadership ends, the state is reloaded from the log.
@@ -32,6 +33,8 @@ mod first_offsets;
 mod heartbeat;
 mod hold;
 mod hold_timers;
+mod log_report;
+mod losses;
 mod markers;
 mod member;
 mod member_ref;
@@ -47,6 +50,7 @@ mod restored;
 mod sessions;
 mod share;
 mod stale_commits;
+mod starts;
 mod state;
 mod subscribed;
 mod subscriber;
@@ -56,23 +60,26 @@ mod undeleted;
 mod undo;
 mod used_topics;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quire_protocol::{Timestamp, limits};
+use quire_protocol::{Timestamp, TopicId, limits};
 
 use crate::Random;
 use crate::machine::{Decision, ReplicatedMachine};
 pub use assignment::Assignor;
 pub use error::CoordinatorError;
+pub use log_report::{LogBounds, LogReport};
+pub use losses::{GroupLosses, Reader, ReadingGroup};
 pub use pending::UnstableOffset;
 pub use quota::EvictedGroup;
 use quota::Quotas;
 pub use records::{Generation, GivenUp, Record, ShareRecord, ShareToken};
 pub use request::{Heartbeat, Request, Response};
 pub use share::request::{ShareRequest, ShareResponse};
+pub use starts::{AssignedPositions, StoredPosition};
 use state::Group;
 use topics::TopicChanges;
 pub use topics::{AddedPartitions, Partitions, Topics};
@@ -154,7 +161,7 @@ impl Groups {
     }
 
     /// Updates a group after a change of topics: starts a new generation if partitions were added or removed,
-    /// commits offset 0 for recently added partitions, and removes the offsets of deleted topics. Also
+    /// stores starts for recently added partitions, and removes the offsets of deleted topics. Also
     /// repairs inconsistent records. Returns no records if the group is up to date.
     fn on_topics_changed(&mut self, now: Timestamp, group: &Arc<str>, changes: &TopicChanges) -> Vec<Record> {
         if let Some(state) = self.groups.get_mut(group) {
@@ -163,7 +170,7 @@ impl Groups {
         let mut change = GroupUpdate::of(self, group, now);
         change.remove_deleted_topics(&changes.after);
         change.remove_pending_of_deleted_topics(&changes.after);
-        change.init_added_offsets(&changes.added);
+        change.start_added_partitions(&changes.added);
         if change.drop_other_protocol() {
             return change.finish();
         }
@@ -261,6 +268,10 @@ impl Groups {
             Request::CopyOffsets(request) => self.copy_offsets(now, request)?,
             Request::RestoreOffsets { group, cut } => self.restore_offsets(now, &group, cut)?,
             Request::DeleteOffsets(request) => self.delete_offsets(now, &request)?,
+            Request::Report { group, report } => (self.on_log_report(now, &group, report)?, Response::Done),
+            Request::DismissLosses { group, partitions, until } => {
+                (self.dismiss_losses(now, &group, &partitions, until)?, Response::Done)
+            }
             Request::DeleteGroup { group } => (self.delete_group(now, &group)?, Response::Done),
         };
         Ok(Decision { records, response })
@@ -331,11 +342,22 @@ struct GroupUpdate<'a> {
     id: Arc<str>,
     now: Timestamp,
     records: Vec<Record>,
+    /// Topics that were created while a member ran, and to which the update subscribes that member.
+    created_topics: BTreeSet<TopicId>,
+    /// Whether the update commits an offset in a partition that had none.
+    has_first_commit: bool,
 }
 
 impl<'a> GroupUpdate<'a> {
     fn of(groups: &'a mut Groups, id: &Arc<str>, now: Timestamp) -> GroupUpdate<'a> {
-        GroupUpdate { groups, id: id.clone(), now, records: Vec::new() }
+        GroupUpdate {
+            groups,
+            id: id.clone(),
+            now,
+            records: Vec::new(),
+            created_topics: BTreeSet::new(),
+            has_first_commit: false,
+        }
     }
 
     fn state(&self) -> &Group {
@@ -343,11 +365,29 @@ impl<'a> GroupUpdate<'a> {
     }
 
     fn add(&mut self, record: Record) {
+        self.created_topics.extend(self.topics_created_for(&record));
+        if let Record::Offset { partition, value: Some(offset), .. } = &record {
+            let known = self.state().offsets.get(partition).and_then(|known| known.position());
+            self.has_first_commit |= known.is_none() && offset.position().is_some();
+        }
         self.groups.apply_record(&record);
         self.records.push(record);
     }
 
-    fn finish(self) -> Vec<Record> {
+    /// Adds the changes of starts that follow from the other records, and returns all records.
+    fn finish(mut self) -> Vec<Record> {
+        let created = self.created_topics.iter().filter_map(|id| self.groups.topics.topic(*id));
+        let created = Vec::from_iter(created.flat_map(|topic| topic.partitions()));
+        if !created.is_empty() {
+            self.start_new_partitions(created);
+        }
+        if self.has_first_commit {
+            self.settle_starts();
+        }
+        if self.records.iter().any(|record| matches!(record, Record::Group { .. } | Record::Current { .. })) {
+            self.release_unread_starts();
+        }
+
         for record in &self.records {
             if let Record::Current { member, .. } = record {
                 self.state().assert_valid_assignment(member);

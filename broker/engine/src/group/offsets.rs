@@ -5,8 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quire_protocol::{
-    CollectBTree, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition, group_name, limits,
-    sent_letters,
+    CollectBTree, Offset, Timestamp, TopicId, TopicPartition, group_name, limits, sent_letters,
 };
 
 use super::assignment::Assignor;
@@ -20,7 +19,7 @@ use super::request::{
     OffsetToCommit, ResetOffsets, Response,
 };
 use super::undeleted::is_recent;
-use super::{AddedPartitions, CoordinatorError, GroupUpdate, Groups, Partitions, Topics};
+use super::{CoordinatorError, GroupUpdate, Groups, Partitions, Topics};
 use crate::mutant::{self, Mutant};
 
 impl Groups {
@@ -76,7 +75,10 @@ impl Groups {
         let Some(state) = self.groups.get(&request.group) else { return Vec::new() };
         let known = |id: &TopicPartition| Some((*id, state.offsets.get(id)?.clone()));
         match &request.partitions {
-            Some(partitions) => partitions.iter().filter_map(known).collect(),
+            Some(partitions) => {
+                let starts = request.fetcher.iter().flat_map(|fetcher| state.starts_for(fetcher, partitions));
+                partitions.iter().filter_map(known).chain(starts).collect()
+            }
             None => state.offsets.keys().filter_map(known).collect(),
         }
     }
@@ -339,8 +341,9 @@ impl GroupUpdate<'_> {
         }
     }
 
-    /// Removes a partition's committed offset and its pending ones.
+    /// Removes a partition's committed offset, its pending ones and its start.
     pub(super) fn remove_offset(&mut self, partition: TopicPartition) {
+        self.remove_start(partition);
         self.remove_pending_where(partition, |_| true);
         if self.state().offsets.contains_key(&partition) {
             let group = self.id.clone();
@@ -349,6 +352,8 @@ impl GroupUpdate<'_> {
     }
 
     pub(super) fn remove_group_record(&mut self) {
+        self.remove_starts_where(|_| true);
+        self.remove_losses_where(|_| true);
         if self.state().hold.is_some() {
             self.put_hold(None);
         }
@@ -361,56 +366,16 @@ impl GroupUpdate<'_> {
         }
     }
 
-    /// Commits offset 0 for partitions added to the group's topics. Otherwise a group that starts at the log
-    /// end would skip the records produced before a member looked up the new partition's end.
-    pub(super) fn init_added_offsets(&mut self, added: &AddedPartitions) {
-        if added.is_empty() {
-            return;
-        }
-        let (state, topics) = (self.state(), &self.groups.topics);
-        let Some(created_at) = state.record.as_ref().map(|record| record.created_at) else { return };
-        let subscribed = state.subscribed_names();
-        let subscribed = subscribed.iter().filter_map(|name| topics.by_name(name)).map(|topic| topic.id);
-        let read: BTreeSet<TopicId> = subscribed
-            .chain(state.committed_topics())
-            .chain(state.shares.keys().map(|id| id.topic))
-            .collect_set();
-        let new = read.into_iter().filter_map(|topic| Some((topic, added.get(&topic)?)));
-        let new = new.filter(|(_, added)| created_at <= added.at).flat_map(|(topic, added)| {
-            added
-                .partitions
-                .clone()
-                .map(move |index| TopicPartition { topic, partition: PartitionIndex(index) })
-        });
-        let new: Vec<_> =
-            new.filter(|id| topics.has_partition(*id) && !state.offsets.contains_key(id)).collect();
-        if state.is_share() {
-            return self.init_added_shares(new);
-        }
-        // This commit does not count as a use of the group.
-        let committed_at = state.unused_since().unwrap_or(self.now);
-        for partition in new {
-            let value = CommittedOffset {
-                // On a mirror, the source's offset must be able to replace this one.
-                is_copied: self.groups.topics.is_copying(partition.topic),
-                ..CommittedOffset::at(Offset::ZERO, committed_at)
-            };
-            let has_capacity = self.groups.additions_fit_quota(&self.id, value.stored_bytes());
-            if has_capacity && self.state().has_room_for(partition) {
-                let group = self.id.clone();
-                self.add(Record::Offset { group, partition, value: Some(value) });
-            }
-        }
-    }
-
     /// Removes the offsets of deleted topics, but not of unknown ones: the metadata may be behind.
     pub(super) fn remove_deleted_topics(&mut self, topics: &Topics) {
         self.remove_offsets_where(|topic| topics.is_deleted(topic), |_| true);
         self.remove_shares_where(|id, _| topics.is_deleted(id.topic));
+        self.remove_starts_where(|id| topics.is_deleted(id.topic));
+        self.remove_losses_where(|id| topics.is_deleted(id.topic));
     }
 
     /// Removes old offsets of topics that are not in the metadata, and offsets beyond the retention time.
-    /// Removes the group after its last offset. Nothing expires while the group has pending offsets or a hold.
+    /// Removes the group after its last offset and loss. Nothing expires while the group has pending offsets or a hold.
     pub(super) fn remove_expired_offsets(&mut self) {
         if !self.state().pending.is_empty() || self.state().hold.is_some() {
             return;
@@ -442,7 +407,9 @@ impl GroupUpdate<'_> {
                 |it| is_over(it.committed_at, retention),
             );
         }
-        if self.state().offsets.is_empty() && self.state().shares.is_empty() {
+        let state = self.state();
+        let has_losses = state.open_losses().iter().any(|(id, _)| !topics.is_unknown(id.topic));
+        if state.offsets.is_empty() && state.shares.is_empty() && !has_losses {
             self.remove_group_record();
         }
     }

@@ -29,6 +29,7 @@ impl Groups {
             self.topics.topic(*id).is_some_and(|topic| topic.origin == Origin::Successor)
                 && added.get(id).is_some_and(|growth| growth.partitions.start == 0 && created_at <= growth.at)
                 && state.topic_offsets(*id).next().is_none()
+                && !state.has_start_in(*id)
                 && !self.topics.is_copying(*id)
         });
         if new.is_empty() {

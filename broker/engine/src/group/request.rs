@@ -11,6 +11,7 @@ use quire_protocol::{LeaderEpoch, Offset, Timestamp, TopicPartition, limits};
 use super::assignment::Assignor;
 use super::classic::request::{ClassicRequest, ClassicResponse};
 use super::description::{GroupDescription, GroupSummary};
+use super::log_report::LogReport;
 pub use super::member_ref::MemberRef;
 use super::records::{CommittedOffset, Generation, MemberKind, MemberRecord};
 use super::share::request::{ShareRequest, ShareResponse};
@@ -74,6 +75,22 @@ pub enum Request {
     },
     /// Removes committed offsets.
     DeleteOffsets(DeleteOffsets),
+    /// Reports a fact about the logs that a group reads. Only the broker sends it.
+    Report {
+        /// The group, which must exist.
+        group: Arc<str>,
+        /// The fact.
+        report: LogReport,
+    },
+    /// Removes stored losses.
+    DismissLosses {
+        /// The group.
+        group: Arc<str>,
+        /// The partitions.
+        partitions: Vec<TopicPartition>,
+        /// Losses with a later time stay.
+        until: Timestamp,
+    },
     /// Deletes a group without members, with its offsets.
     DeleteGroup {
         /// The group.
@@ -506,6 +523,8 @@ impl Request {
             | Request::CopyOffsets(CopyOffsets { group, .. })
             | Request::RestoreOffsets { group, .. }
             | Request::DeleteOffsets(DeleteOffsets { group, .. })
+            | Request::Report { group, .. }
+            | Request::DismissLosses { group, .. }
             | Request::DeleteGroup { group } => Some(group),
             Request::CommitInTransaction(request) => Some(&request.commit.group),
             Request::Classic(request) => Some(request.group()),

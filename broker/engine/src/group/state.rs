@@ -10,10 +10,11 @@ use quire_protocol::{CollectBTree, Offset, PartitionIndex, Timestamp, TopicId, T
 use super::assignment::{Assignor, Subscriber};
 use super::capacity;
 use super::classic::subscription::TopicDecoder;
+use super::losses::LOSSES_BYTES;
 use super::pending::PendingOffsets;
 use super::records::{
     ClassicMember, ClassicProtocol, CommittedOffset, CurrentAssignment, Generation, GroupRecord, Hold,
-    LastReset, MemberRecord, PendingOffset, Positions, Protocol, Record, ShareRecord,
+    LastReset, Losses, MemberRecord, PendingOffset, Positions, Protocol, Record, ShareRecord, Start,
 };
 use super::subscribed::{SubscribedTopics, count_down, count_up};
 use super::subscriber::SubscriptionGraph;
@@ -53,6 +54,8 @@ pub(super) static EMPTY_GROUP: Group = Group {
     shares: BTreeMap::new(),
     hold: None,
     last_reset: None,
+    starts: BTreeMap::new(),
+    losses: BTreeMap::new(),
     commits: BTreeMap::new(),
     bytes: 0,
 };
@@ -74,6 +77,9 @@ pub(super) struct Group {
     pub(super) shares: BTreeMap<TopicPartition, ShareRecord>,
     pub(super) hold: Option<Box<Hold>>,
     pub(super) last_reset: Option<Box<LastReset>>,
+    /// A committed offset takes precedence over the start of its partition.
+    pub(super) starts: BTreeMap<TopicPartition, Start>,
+    pub(super) losses: BTreeMap<TopicPartition, Losses>,
     /// The number of offsets for each commit time.
     commits: BTreeMap<Timestamp, usize>,
     /// The estimated memory of the whole group.
@@ -227,6 +233,12 @@ impl Group {
             }
             Record::Hold { value, .. } => self.hold.clone_from(value),
             Record::LastReset { value, .. } => self.last_reset.clone_from(value),
+            Record::Start { partition, value, .. } => {
+                insert_or_remove(&mut self.starts, partition, value.as_ref())
+            }
+            Record::Losses { partition, value, .. } => {
+                insert_or_remove(&mut self.losses, partition, value.as_ref())
+            }
         }
         self.bytes += self.stored_bytes(record);
     }
@@ -259,6 +271,8 @@ impl Group {
             Record::LastReset { .. } => {
                 self.last_reset.as_ref().map(|reset| positions_bytes(&reset.previous))
             }
+            Record::Start { partition, .. } => self.starts.get(partition).map(|_| RECORD_OVERHEAD_BYTES),
+            Record::Losses { partition, .. } => self.losses.get(partition).map(|_| LOSSES_BYTES),
         };
         bytes.unwrap_or(0)
     }
@@ -404,6 +418,8 @@ impl Group {
             && self.shares.is_empty()
             && self.hold.is_none()
             && self.last_reset.is_none()
+            && self.starts.is_empty()
+            && self.losses.is_empty()
     }
 
     /// Returns whether the group may have an offset for this partition. Each pending offset reserves room for a committed one.
@@ -515,7 +531,8 @@ impl Group {
             false => self.offsets.keys().any(|partition| changes.ids.contains(&partition.topic)),
         };
         has_offsets
-            || self.shares.keys().any(|partition| changes.ids.contains(&partition.topic))
+            || (self.shares.keys().chain(self.starts.keys()).chain(self.losses.keys()))
+                .any(|partition| changes.ids.contains(&partition.topic))
             || self.pending.iter().any(|(partition, ..)| changes.ids.contains(&partition.topic))
             || self.distinct_subscriptions().any(|names| !names.is_disjoint(&changes.names))
     }

@@ -9,7 +9,7 @@ use quire_protocol::{BrokerId, CollectBTree, PartitionIndex, Timestamp, TopicId,
 use crate::controller::image::mirrors::MirrorState;
 use crate::controller::image::origin::Origin;
 use crate::controller::image::undeletion::Undeletion;
-use crate::controller::{Image, image};
+use crate::controller::{Feature, Image, Level, image};
 use crate::shared_map::SharedMap;
 
 /// Partitions of any topics.
@@ -39,6 +39,8 @@ pub struct Topic {
     pub returned_at: Option<Timestamp>,
     /// How the topic came to its name.
     pub origin: Origin,
+    /// When the topic was created.
+    pub created_at: Timestamp,
     /// The topic's last undeletion.
     pub undeletion: Option<Arc<Undeletion>>,
 }
@@ -65,6 +67,8 @@ pub struct Topics {
     deleted: SharedMap<TopicId, ()>,
     /// Groups treat these topics as unknown, and keep their offsets.
     soft_deleted: SharedMap<TopicId, ()>,
+    /// The cluster's feature level.
+    level: Level,
 }
 
 /// The topics that were created, changed or deleted between two versions of [`Topics`].
@@ -87,7 +91,13 @@ impl Topics {
         let topics: SharedMap<_, _> = topics.into_iter().map(|topic| (topic.id, Arc::new(topic))).collect();
         let names = topics.values().map(|topic| (topic.name.clone(), topic.id)).collect();
         let deleted = deleted.into_iter().map(|id| (id, ())).collect();
-        Topics { topics, names, deleted, soft_deleted: SharedMap::default() }
+        Topics { topics, names, deleted, ..Topics::default() }
+    }
+
+    /// Sets the cluster's feature level.
+    #[must_use]
+    pub fn with_level(self, level: Level) -> Topics {
+        Topics { level, ..self }
     }
 
     /// Extracts the topics from a metadata image.
@@ -95,7 +105,8 @@ impl Topics {
         let racks = broker_racks(image);
         let topics = image.topics().map(|topic| Topic::from_image(topic, &racks));
         let soft_deleted = image.soft_deleted_topics().map(|topic| (topic.id, ())).collect();
-        Topics { soft_deleted, ..Topics::new(topics, image.deleted_topics().map(|topic| topic.id)) }
+        let deleted = image.deleted_topics().map(|topic| topic.id);
+        Topics { soft_deleted, level: image.level(), ..Topics::new(topics, deleted) }
     }
 
     /// Turns the topics of `earlier` into those of `image`, at the cost of the difference.
@@ -116,6 +127,7 @@ impl Topics {
             };
         }
         self.names = image.topic_names().clone();
+        self.level = image.level();
         for change in image.deletion_changes(earlier) {
             match change.after {
                 Some(_) => self.deleted.insert(*change.key, ()),
@@ -139,13 +151,18 @@ impl Topics {
             let [had, has] = [change.before, change.after].map(|topic| topic.map_or(0, |it| it.partitions));
             let is_back = before.is_soft_deleted(*change.key)
                 || latest.is_some()
-                || change.after.is_some_and(|topic| !matches!(topic.origin, Origin::New | Origin::Successor));
+                || change.after.is_some_and(|topic| !topic.was_created_empty());
             if had < has && !(had == 0 && is_back) {
                 changes.added.insert(*change.key, TopicGrowth { partitions: had..has, at });
             }
         }
         changes.ids.extend(before.deleted.diff(&self.deleted).filter_map(|it| it.after.and(Some(*it.key))));
         changes
+    }
+
+    /// Returns whether every coordinator can read the records of starts and losses.
+    pub(super) fn stores_losses(&self) -> bool {
+        self.level >= Feature::GroupLosses.level()
     }
 
     /// Returns the ids of those topics that exist.
@@ -213,6 +230,11 @@ impl Topic {
         (0..self.partitions).map(move |index| TopicPartition { topic, partition: PartitionIndex(index) })
     }
 
+    /// Returns whether the topic had no records when it got its name.
+    pub(super) fn was_created_empty(&self) -> bool {
+        matches!(self.origin, Origin::New | Origin::Successor) && self.undeletion.is_none()
+    }
+
     fn from_image(topic: &image::Topic, racks: &BTreeMap<BrokerId, Arc<str>>) -> Topic {
         let replicas = || topic.partitions.iter().map(|partition| &partition.replicas);
         let with_racks = replicas().filter(|_| !racks.is_empty());
@@ -228,6 +250,7 @@ impl Topic {
             awaits_offsets: topic.active_mirror().is_some_and(|mirror| mirror.awaits_offsets()),
             returned_at: topic.active_mirror().filter(|it| it.has_returned).map(|mirror| mirror.started_at),
             origin: topic.origin(),
+            created_at: topic.created_at,
             undeletion: topic.undeletion.clone(),
         }
     }

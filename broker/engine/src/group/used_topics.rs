@@ -40,6 +40,14 @@ impl UsedTopics {
                 let exists = [group.shares.contains_key(partition), value.is_some()];
                 self.replace(exists.map(|it| it.then_some(partition.topic)), std::iter::once);
             }
+            Record::Start { partition, value, .. } => {
+                let exists = [group.starts.contains_key(partition), value.is_some()];
+                self.replace(exists.map(|it| it.then_some(partition.topic)), std::iter::once);
+            }
+            Record::Losses { partition, value, .. } => {
+                let exists = [group.losses.contains_key(partition), value.is_some()];
+                self.replace(exists.map(|it| it.then_some(partition.topic)), std::iter::once);
+            }
             Record::Pending { partition, producer, value, .. } => {
                 let exists = [group.pending.get(*partition, *producer).is_some(), value.is_some()];
                 self.replace(exists.map(|it| it.then_some(partition.topic)), std::iter::once);

@@ -1,4 +1,4 @@
-//! The group settings of Kafka 4.4, with their defaults and ranges.
+//! The group settings of Kafka 4.4 and one of Quire's own, with their defaults and ranges.
 //!
 //! Kafka's brokers narrow the ranges with settings of their own. These ranges are fixed, and include Kafka's default ones.
 
@@ -18,6 +18,8 @@ pub const DEAD_LETTER_TOPIC: &str = "errors.deadletterqueue.topic.name";
 /// The only setting whose value is a list.
 pub const RACK_TAGS: &str = "streams.rack.aware.assignment.tags";
 pub(super) const CONSUMER_HEARTBEAT: &str = "consumer.heartbeat.interval.ms";
+/// Quire's own setting that says whether consumers continue at the log start after their position was deleted.
+pub const DELETED_OFFSET_RESET: &str = "consumer.deleted.offset.reset";
 pub(super) const CONSUMER_SESSION: &str = "consumer.session.timeout.ms";
 /// The setting by which dead letters have their records' keys and values.
 pub const COPY_RECORD: &str = "errors.deadletterqueue.copy.record.enable";
@@ -43,6 +45,7 @@ const LOCK_DURATIONS: Values = Values::Int(1000, limits::SHARE_LOCK_DURATION_MAX
 const LOCK_COUNTS: Values = Values::Int(100, limits::SHARE_LOCKS_MAX as i32);
 const DELIVERY_LIMITS: Values = Values::Int(2, limits::SHARE_DELIVERY_LIMIT_MAX as i32);
 const ISOLATION_LEVELS: Values = Values::OneOf(&["read_committed", "read_uncommitted"]);
+const DELETED_OFFSET_RESETS: Values = Values::OneOf(&["earliest", "none"]);
 const NOT_NEGATIVE: Values = Values::Int(0, i32::MAX);
 /// An error message repeats at most this many characters of a name or a value.
 const SHOWN_CHARS_MAX: usize = 64;
@@ -64,6 +67,12 @@ pub struct Key {
 pub const KEYS: &[Key] = &[
     inert("consumer.assignment.interval.ms", "1000", NOT_NEGATIVE),
     inert("consumer.assignor.offload.enable", "true", Values::Flag),
+    key(
+        DELETED_OFFSET_RESET,
+        "earliest",
+        DELETED_OFFSET_RESETS,
+        "Where Kafka's consumers continue after a deleted offset.",
+    ),
     key(CONSUMER_HEARTBEAT, "3000", HEARTBEATS, "The heartbeat interval with group.protocol=consumer."),
     key(CONSUMER_SESSION, "45000", SESSIONS, "The session timeout with group.protocol=consumer."),
     key(COPY_RECORD, "false", Values::Flag, "Whether a dead letter has the record's key, value and headers."),

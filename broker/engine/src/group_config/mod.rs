@@ -25,6 +25,8 @@ pub struct GroupConfig {
     pub share_timing: MemberTiming,
     /// Applies to members with `group.protocol=consumer`.
     pub consumer_timing: MemberTiming,
+    /// Whether Kafka's consumers get OFFSET_OUT_OF_RANGE for a deleted position, in place of the log start.
+    pub fails_at_deleted_offsets: bool,
 }
 
 /// How a share group's records are delivered.
@@ -91,6 +93,7 @@ impl GroupConfig {
         };
         GroupConfig {
             share,
+            fails_at_deleted_offsets: text(keys::DELETED_OFFSET_RESET) == "none",
             share_timing: MemberTiming::new(millis(keys::SHARE_SESSION), millis(keys::SHARE_HEARTBEAT)),
             consumer_timing: MemberTiming::new(
                 millis(keys::CONSUMER_SESSION),

@@ -25,7 +25,7 @@ mod status;
 pub use acknowledge::{AcknowledgeError, AcknowledgeKind, Acknowledgement};
 pub use acquire::{Acquired, BatchKind, LogBatch, Portion, RecordLimit, ShareMember};
 pub use last_deliveries::{Claim, LastDeliveries};
-pub use partition::{DueLetters, Revision, SharePartition};
+pub use partition::{DeletedRecords, DueLetters, Revision, SharePartition};
 pub use reclaim::EarlierLock;
 pub use state::{MalformedState, RecordState, RejectCause, RunDetails, ShareState, StateRun, UNFINISHED_MAX};
 pub use status::{OldestRecord, ShareStatus};

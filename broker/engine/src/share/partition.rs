@@ -29,6 +29,8 @@ pub struct SharePartition<M> {
     committed: Revision,
     /// How many records have reached the delivery limit since [`take_given_up`](Self::take_given_up).
     pub(super) given_up: u64,
+    /// The records that were deleted unfinished since [`take_deleted`](Self::take_deleted).
+    deleted: Option<DeletedRecords>,
     /// Whether a native member has acquired or renewed a lock since the last write.
     pub(super) has_unstored_locks: bool,
 }
@@ -52,6 +54,15 @@ pub struct DueLetters {
     pub error: Option<Arc<str>>,
 }
 
+/// Records that retention or a trim has deleted while they waited for a delivery.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DeletedRecords {
+    /// From the first of them to the end of the last.
+    pub offsets: Range<Offset>,
+    /// How many of these offsets were waiting.
+    pub count: u64,
+}
+
 impl Revision {
     pub(super) const LOADED: Revision = Revision(0);
 
@@ -71,6 +82,7 @@ impl<M: Clone + PartialEq> SharePartition<M> {
             written: Revision::LOADED,
             committed: Revision::LOADED,
             given_up: 0,
+            deleted: None,
             has_unstored_locks: false,
         };
         partition.drop_letters_without_topic();
@@ -97,6 +109,14 @@ impl<M: Clone + PartialEq> SharePartition<M> {
     /// Finishes the records below the first readable offset. Rejected records still get their dead letters.
     pub fn on_log_start(&mut self, log_start: Offset) {
         self.log_start = self.log_start.max(log_start);
+        // A member has an acquired record, although the log has deleted it.
+        for (part, phase) in self.runs.within(Offset::ZERO..log_start) {
+            if matches!(phase, Phase::Available(_) | Phase::Postponed { .. }) {
+                let deleted = self.deleted.get_or_insert(DeletedRecords { offsets: part.clone(), count: 0 });
+                deleted.offsets.end = deleted.offsets.end.max(part.end);
+                deleted.count += part.end.since(part.start);
+            }
+        }
         self.finish(once(Offset::ZERO..log_start), |phase| {
             !matches!(phase, Phase::Rejected { .. } | Phase::Finished)
         });
@@ -144,6 +164,11 @@ impl<M: Clone + PartialEq> SharePartition<M> {
     /// that it has just taken, so that a failover counts no record twice.
     pub fn take_given_up(&mut self) -> u64 {
         std::mem::take(&mut self.given_up)
+    }
+
+    /// Returns the records that were deleted unfinished since the last call. The caller stores them with the state that it has just taken.
+    pub fn take_deleted(&mut self) -> Option<DeletedRecords> {
+        self.deleted.take()
     }
 
     /// Notes that the write in flight is committed.

@@ -119,6 +119,8 @@ impl GroupAction {
             | Request::List => GroupAction::Describe,
             Request::ResetOffsets(_)
             | Request::Hold(_)
+            | Request::Report { .. }
+            | Request::DismissLosses { .. }
             | Request::CopyOffsets(_)
             | Request::RestoreOffsets { .. } => GroupAction::Reset,
             Request::DeleteOffsets(_) | Request::DeleteGroup { .. } => GroupAction::Delete,

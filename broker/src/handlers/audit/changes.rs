@@ -232,6 +232,11 @@ pub(super) fn of_group(context: &Context, request: &group::Request) -> Option<Ev
                 topics.iter().filter_map(|id| Some(image.topic(*id)?.name.to_string())).collect();
             Some(event.with_list("topics", names))
         }
+        group::Request::DismissLosses { group, partitions, .. } => {
+            let image = context.image();
+            let names = partitions.iter().map(|id| image.partition_name(*id));
+            Some(Event::change("group.dismiss").on(group).with_list("partitions", names))
+        }
         group::Request::DeleteGroup { group } => Some(Event::change("group.delete").on(group)),
         group::Request::Commit(_)
         | group::Request::Heartbeat(_)
@@ -243,6 +248,7 @@ pub(super) fn of_group(context: &Context, request: &group::Request) -> Option<Ev
             | ShareRequest::Offsets { .. },
         )
         | group::Request::Disconnected(_)
+        | group::Request::Report { .. }
         | group::Request::Rematch(_)
         | group::Request::CheckMember { .. }
         | group::Request::Classic(_)

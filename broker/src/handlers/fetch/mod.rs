@@ -14,6 +14,7 @@ use tokio::sync::watch;
 use super::access::{Operation, StreamPermission};
 use super::authorized::ReadablePartition;
 use super::caller::Caller;
+use super::group_gaps::GapReporter;
 use super::offsets;
 use super::reading::{FrameReader, Read, ReadOutcome, readable_end};
 use crate::shutdown::Stopping;
@@ -31,6 +32,7 @@ pub(crate) struct Reader<'a> {
     download: Option<BoxFuture<'static, ()>>,
     /// The first offset not read yet.
     next: Offset,
+    gaps: GapReporter,
 }
 
 /// Starts reading, or returns where the log diverges from the records that the caller read before. Fails if
@@ -46,8 +48,12 @@ pub(crate) async fn open(
     // In-sync followers serve reads too, up to their own readable end.
     let partition = ReadablePartition::new(caller, context.partitions.find_replica(id)?);
     partition.check_readable()?;
+    let mut gaps = GapReporter::default();
     if let Start::Offset(offset) | Start::After { offset, .. } = start {
         partition.check_not_lost(offset)?;
+        if offset < partition.log_start() {
+            Box::pin(gaps.report_deleted_natively(caller, &partition, offset)).await;
+        }
     }
     if let Start::After { offset, last_epoch } = start
         && let Some(diverging) =
@@ -65,6 +71,7 @@ pub(crate) async fn open(
         reading: FrameReader::new(partition, isolation),
         download: None,
         next,
+        gaps,
     }))
 }
 
@@ -94,14 +101,26 @@ impl<'a> Reader<'a> {
         self.reading.partition.check_readable()?;
         let (log_start, end) = self.readable_range();
         if self.next < log_start {
+            Box::pin(self.gaps.report_deleted_natively(self.caller, &self.reading.partition, self.next))
+                .await;
             return Err(RequestError::out_of_range(self.next, log_start, end));
         }
         if self.next >= end || bytes_max == 0 {
             self.reading.partition.check_not_lost(self.next)?;
             return Ok(None);
         }
+        if self.gaps.misses_tombstones(self.next, self.reading.partition.tombstones_to()) {
+            Box::pin(self.gaps.report_tombstones(self.caller, None, &self.reading.partition, self.next))
+                .await;
+        }
+
         self.download = None;
-        let read = match self.reading.read(self.next, bytes_max).await? {
+        let outcome = self.reading.read(self.next, bytes_max).await;
+        if outcome.is_err() && self.next < self.reading.partition.log_start() {
+            Box::pin(self.gaps.report_deleted_natively(self.caller, &self.reading.partition, self.next))
+                .await;
+        }
+        let read = match outcome? {
             ReadOutcome::Local(read) | ReadOutcome::Archived(read) => read,
             ReadOutcome::Downloading(download) => {
                 self.download = Some(download);

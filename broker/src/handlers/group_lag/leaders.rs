@@ -47,7 +47,9 @@ pub(super) async fn fetch_from(peers: &Peers, leader: BrokerId, positions: BTree
     let positions = Vec::from_iter(positions);
     let mut rest = &positions[..];
     while let Some(chunk) = rest.chunks(POSITIONS_PER_REQUEST).next() {
-        let body = request::Body::Backlogs(BacklogsRequest { positions: chunk.iter().map(encode).collect() });
+        let body = request::Body::Backlogs(BacklogsRequest {
+            positions: chunk.iter().map(encode_position).collect(),
+        });
         let Ok(response::Body::Backlogs(reply)) =
             peers.call(leader, body, limits::PEER_MESSAGE_TIME_MAX).await
         else {
@@ -64,7 +66,7 @@ pub(in crate::handlers) fn log_offsets(backlog: &Backlog) -> Range<Offset> {
     Offset(backlog.log_start())..Offset(backlog.high_watermark)
 }
 
-fn encode((id, offset): &Position) -> LogPosition {
+pub(in crate::handlers) fn encode_position((id, offset): &Position) -> LogPosition {
     LogPosition { topic_id: id.topic.0.to_vec().into(), partition: id.partition.0, offset: offset.0 }
 }
 
@@ -144,6 +146,8 @@ fn read_backlog(position: LedPosition, now: Timestamp) -> Option<Backlog> {
         is_known: true,
         high_watermark: end.0,
         log_start: Some(position.partition.log_start().0),
+        tombstones_to: reader.compaction_bounds().removed_to.0,
+        has_transactions: reader.has_transactions(),
         records: end.since(offset),
         age_ms: now.0.saturating_sub(appended_at.0).max(0) as u64,
     })

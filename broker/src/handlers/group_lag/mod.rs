@@ -5,6 +5,7 @@
 
 mod leaders;
 mod letters;
+mod lookup;
 mod starts;
 
 use std::cmp::Reverse;
@@ -22,9 +23,10 @@ use tokio::time::{Instant, timeout};
 
 use super::context::Context;
 use leaders::Backlogs;
-pub(super) use leaders::log_offsets;
 pub(crate) use leaders::serve;
+pub(super) use leaders::{encode_position, log_offsets};
 pub(crate) use letters::TopicLetters;
+pub(super) use lookup::look_up_backlogs;
 pub(crate) use starts::find_starts;
 
 /// How long a scrape waits for a new measurement before it reports the previous one.
@@ -194,7 +196,7 @@ mod tests {
             records,
             age_ms: seconds * 1000,
             high_watermark: 9,
-            log_start: None,
+            ..Backlog::default()
         };
         let backlogs = Backlogs::from([
             (at(0, 0), backlog(9, 5000)),

@@ -64,7 +64,7 @@ impl ColdRead<'_> {
 
 /// Reads frames of one partition for one consumer.
 pub(crate) struct FrameReader<'a> {
-    pub(super) partition: ReadablePartition<'a>,
+    pub(crate) partition: ReadablePartition<'a>,
     pub(super) isolation: IsolationLevel,
     /// The read-ahead state, which the Kafka listener keeps between Fetch requests.
     pub(crate) ahead: ReadAheadState,

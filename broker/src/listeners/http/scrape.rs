@@ -19,6 +19,7 @@ use quire_shard::PartitionState;
 use crate::findings::Finding;
 use crate::handlers::context::Context;
 use crate::handlers::findings;
+use crate::handlers::group_gaps::losses::{LostRecords, lost_records};
 use crate::handlers::group_lag::{TopicLag, TopicLetters, current_lags};
 use crate::handlers::resources::user_expiries;
 use crate::handlers::share::refused_copies;
@@ -38,12 +39,13 @@ pub(super) async fn scrape(context: Arc<Context>) -> Page {
     let coordinated = context.features.coordinators.committed_offsets(limits::METRIC_SERIES_MAX + 1).await;
     let transactions = context.features.transactions.counts().await;
     let group_findings = refused_copies::findings(&context, |_, _| true).await;
+    let lost = lost_records(&context, &context.metadata.image()).await;
     blocking(move || {
         let image = context.metadata.image();
         update_gauges(&context);
         let mut page = Page::appending_to(context.metrics.render());
         write_broker_metrics(&mut page, &context);
-        write_findings(&mut page, &context, &image, group_findings);
+        write_findings(&mut page, &context, &image, group_findings, lost.len());
         write_path_metrics(&mut page, &context);
         write_resource_metrics(&mut page, &context);
         write_traffic_metrics(&mut page, &context, &image);
@@ -52,6 +54,7 @@ pub(super) async fn scrape(context: Arc<Context>) -> Page {
         write_open_transaction_age(&mut page, &context);
         write_hanging_transactions(&mut page, &context, &image);
         write_group_metrics(&mut page, &coordinated, &image);
+        write_loss_metrics(&mut page, &lost);
         write_share_metrics(&mut page, &coordinated, &image, context.clock.now().timestamp);
         write_lag_metrics(&mut page, &measured.lags, &image);
         write_letter_metrics(&mut page, &measured.letters);
@@ -155,11 +158,18 @@ fn write_certificates(page: &mut Page, expiries: &Expiries) {
 }
 
 /// Every check has a series, so that a rule can tell "no finding" from "no data".
-fn write_findings(page: &mut Page, context: &Context, image: &Image, mut conditions: Vec<Finding>) {
+fn write_findings(
+    page: &mut Page,
+    context: &Context,
+    image: &Image,
+    mut conditions: Vec<Finding>,
+    groups_with_losses: usize,
+) {
     conditions.extend(findings::conditions(context, image, |_, _| true));
     let events = findings::events(context, image, |_, _| true);
     let count = |check: Check| match check {
         Check::CannotWrite => usize::from(context.partitions.health().write_blocker().is_some()),
+        Check::GroupLostRecords => groups_with_losses,
         Check::ClockWrong => usize::from(context.clock.wrong_by_ms().is_some()),
         Check::ReplicasSuspect => suspect_replicas(context, image).len(),
         _ if check.severity() == Severity::Event => {
@@ -488,6 +498,17 @@ fn write_group_metrics(page: &mut Page, groups: &[GroupOffsets], image: &Image) 
         for (id, offset) in offsets {
             let Some(topic) = image.topic(id.topic) else { continue };
             family.add(&[("group", group), ("topic", &topic.name), ("partition", &id.partition)], offset.0);
+        }
+    }
+}
+
+fn write_loss_metrics(page: &mut Page, groups: &[LostRecords]) {
+    let help =
+        "Offsets that a group has passed without processing their records, until the loss is dismissed.";
+    let mut family = page.add_family("quire_group_lost_records", help);
+    for LostRecords { group, topics, .. } in groups {
+        for (topic, records) in topics {
+            family.add(&[("group", group), ("topic", topic)], records);
         }
     }
 }

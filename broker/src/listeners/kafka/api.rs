@@ -409,7 +409,10 @@ async fn dispatch<'a>(client: &'a Client, request: &mut Request) -> Result<Encod
         CREATE_TOPICS => head.encode(&topics::create(client, decode(request)?).await),
         DELETE_TOPICS => head.encode(&topics::delete(client, decode(request)?, head.version).await),
         DELETE_RECORDS => head.encode(&delete_records::delete(client, decode(request)?).await),
-        LIST_OFFSETS => head.encode(&offsets::list(client, decode(request)?, head.version).await),
+        LIST_OFFSETS => {
+            let client_id = request.client_id.clone();
+            head.encode(&offsets::list(client, &client_id, decode(request)?, head.version).await)
+        }
         FIND_COORDINATOR => {
             head.encode(&groups::find_coordinators(client, decode(request)?, head.version).await)
         }

@@ -65,6 +65,7 @@ pub(super) async fn join(
         denied_topics: Default::default(),
         needs_id: version >= MEMBER_ID_REQUIRED_VERSION,
         can_skip_assignment: version >= SKIP_ASSIGNMENT_VERSION,
+        connected_for: client.connected_at.elapsed(),
     };
     // The protocol name is nullable only in versions that also have the protocol type.
     let no_protocol = (version < PROTOCOL_TYPE_VERSION).then(StrBytes::default);

@@ -27,7 +27,12 @@ const EARLIEST_LOCAL: i64 = -4;
 const LATEST_TIERED: i64 = -5;
 
 /// Returns one result per partition. The replica id is ignored: replicas use QUIC, and Kafka accepts any.
-pub(super) async fn list(client: &Client, request: ListOffsetsRequest, version: i16) -> ListOffsetsResponse {
+pub(super) async fn list(
+    client: &Client,
+    client_id: &str,
+    request: ListOffsetsRequest,
+    version: i16,
+) -> ListOffsetsResponse {
     let isolation = partitions::isolation_level(request.isolation_level);
     let mut lookups = Vec::new();
     let mut topics = Vec::new();
@@ -41,6 +46,13 @@ pub(super) async fn list(client: &Client, request: ListOffsetsRequest, version: 
             Ok(topic) => partition_response(client, topic, &partition, isolation).await,
             Err(error_code) => empty_response(&partition, error_code),
         };
+        if let Ok(topic) = found
+            && response.error_code == errors::NONE
+        {
+            let id = partitions::topic_partition(topic.id(), partition.partition_index);
+            let end = (partition.timestamp == LATEST_TIMESTAMP).then_some(Offset(response.offset as u64));
+            client.caller.context.features.gaps.on_offset_lookup(&client.caller, client_id, id, end);
+        }
         if version < OFFSET_NOT_AVAILABLE_VERSION && response.error_code == errors::OFFSET_NOT_AVAILABLE {
             response.error_code = errors::LEADER_NOT_AVAILABLE;
         }

@@ -15,6 +15,7 @@ mod descriptions;
 mod fetch_sessions;
 mod group_admin;
 mod group_configs;
+mod group_gaps;
 mod groups;
 mod isolation;
 mod key_index;

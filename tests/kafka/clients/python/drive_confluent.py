@@ -5,7 +5,7 @@ from collections.abc import Callable
 from contextlib import closing
 from typing import Any
 
-from confluent_kafka import OFFSET_BEGINNING, Consumer, Producer, TopicPartition
+from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, NewPartitions, NewTopic
 from jobs import Job, serve
 
@@ -57,6 +57,9 @@ def new_consumer(job, more):
 def read(job, consumer, commit=lambda offsets: None):
     while not job.ended.is_set():
         if (one := consumer.poll(0.1)) is not None:
+            # The consumer reports a missing topic once, and keeps waiting for it.
+            if job.unconfigured and one.error() and one.error().code() == KafkaError.UNKNOWN_TOPIC_OR_PART:
+                continue
             assert not one.error(), one.error()
             job.emit_record(one.partition(), one.offset(), one.timestamp()[1], one.key(), one.value(), one.headers())
             commit([TopicPartition(one.topic(), one.partition(), one.offset() + 1)])

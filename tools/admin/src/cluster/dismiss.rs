@@ -5,6 +5,7 @@ use quire_client::{Client, Severity};
 use quire_command::cluster::brokers::stored_events;
 use quire_command::failure::Failure;
 use quire_command::flags::JsonArg;
+use quire_command::group::losses;
 use quire_command::output::{self, one_line};
 use serde_json::json;
 
@@ -20,7 +21,7 @@ pub struct DismissArgs {
     /// Their numbers, from the status
     #[arg(value_name = "NUMBER", required_unless_present = "all")]
     numbers: Vec<u64>,
-    /// Dismiss every event
+    /// Dismiss every event, and the losses of all groups
     #[arg(long, conflicts_with = "numbers")]
     all: bool,
     #[command(flatten)]
@@ -42,6 +43,20 @@ pub(super) async fn run(client: &Client, args: &DismissArgs) -> Result<(), Failu
         }
     }
 
+    let groups = report
+        .findings
+        .iter()
+        .filter(|_| args.all)
+        .filter_map(|finding| Some((finding.group.as_ref()?, &finding.summary)));
+    let groups = Vec::from_iter(groups);
+    for (group, summary) in &groups {
+        losses::dismiss(client, group).await?;
+        match args.output.json {
+            true => output::print_json(&json!({ "event": null, "summary": summary }))?,
+            false => output::print(&format!("dismissed: {}\n", one_line(summary)))?,
+        }
+    }
+
     // A repeated command succeeds, so that a script can run twice.
     for number in args.numbers.iter().filter(|number| !numbers.contains(number)) {
         output::note(&format!(
@@ -51,13 +66,13 @@ pub(super) async fn run(client: &Client, args: &DismissArgs) -> Result<(), Failu
     let unstored = report
         .findings
         .iter()
-        .find(|finding| finding.severity == Severity::Event && finding.event_number.is_none());
+        .find(|finding| finding.severity == Severity::Event && finding.event_at.is_none());
     match unstored {
         Some(finding) if args.all => {
             Err(Failure::failed(format!("an event is not stored yet: {}", one_line(&finding.summary)))
                 .hint("repeat the command"))
         }
-        None if args.all && chosen.is_empty() => {
+        None if args.all && chosen.is_empty() && groups.is_empty() => {
             output::note("there are no events");
             Ok(())
         }

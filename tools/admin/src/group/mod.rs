@@ -1,7 +1,8 @@
-//! `quire group`: list, describe, explain, config, reset, pause, resume, delete.
+//! `quire group`: list, describe, explain, dismiss, config, reset, pause, resume, delete.
 
 pub(crate) mod config;
 mod delete;
+mod dismiss;
 mod pause;
 mod reset;
 mod table;
@@ -44,6 +45,8 @@ pub enum GroupCommand {
     Describe(DescribeArgs),
     /// Say why a group is stuck or slow, and what to do
     Explain(ExplainArgs),
+    /// Dismiss the losses that a group's explanation and the status report
+    Dismiss(dismiss::DismissArgs),
     /// Show or change a group's settings
     Config(config::ConfigArgs),
     /// Move a group to another position, or undo its last reset
@@ -88,6 +91,7 @@ async fn execute(choice: &ClusterChoice, command: &GroupCommand) -> Result<Exit,
         GroupCommand::List(args) => list(client, args.json).await,
         GroupCommand::Describe(args) => describe(client, args).await,
         GroupCommand::Explain(args) => explain_group(client, args).await,
+        GroupCommand::Dismiss(args) => dismiss::run(client, args).await,
         GroupCommand::Config(args) => config::run(client, args).await,
         GroupCommand::Reset(args) => reset::run(client, args).await,
         GroupCommand::Pause(args) => pause::pause(client, args).await,

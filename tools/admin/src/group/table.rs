@@ -15,6 +15,8 @@ use quire_command::time;
 use quire_protocol::CollectBTree;
 use serde::Serialize;
 
+use super::dismiss::LossJson;
+
 /// `billing   stable   generation 7   coordinator broker 2   sticky   protocol native`
 pub(super) fn format_headline(snapshot: &Snapshot, palette: Palette) -> String {
     let group = &snapshot.group;
@@ -190,6 +192,7 @@ pub(super) struct GroupJson {
     /// Null if the group has neither offsets nor members: then its topics are not known.
     lag: Option<u64>,
     behind_ms: Option<u64>,
+    losses: Vec<LossJson>,
 }
 
 #[derive(Serialize)]
@@ -270,6 +273,7 @@ pub(super) fn to_json(snapshot: &Snapshot) -> GroupJson {
         partitions: snapshot.all_partitions().map(|progress| partition_json(snapshot, progress)).collect(),
         lag: (!snapshot.progress.is_empty()).then(|| logs().map(|log| log.lag).sum()),
         behind_ms: logs().filter_map(|log| log.behind).max().map(millis),
+        losses: snapshot.losses.iter().map(LossJson::from).collect(),
     }
 }
 

@@ -5,6 +5,7 @@ pub mod blocking;
 pub mod dead_letters;
 pub mod deletion;
 pub mod explain;
+pub mod losses;
 pub mod mirrored;
 pub mod outstanding;
 pub mod reset;

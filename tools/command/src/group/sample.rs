@@ -84,6 +84,8 @@ pub fn snapshot(members: Vec<GroupMember>, progress: Vec<GroupProgress>) -> Snap
     };
     let (unassigned, removed) = (Vec::new(), Vec::new());
     Snapshot {
+        losses: Vec::new(),
+        unknown_starts: Default::default(),
         is_mirrored: false,
         dead_letter_problem: None,
         outstanding_letters: None,

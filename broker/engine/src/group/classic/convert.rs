@@ -236,6 +236,7 @@ impl ClassicMember {
             // The classic record already marks the member as classic.
             kind: MemberKind::Native,
             pattern: None,
+            running_since: self.running_since,
         }
     }
 }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quire_protocol::{CollectBTree, group_name, limits};
+use quire_protocol::{CollectBTree, Timestamp, group_name, limits};
 
 use super::request::{ClassicResponse, JoinGroup, JoinResponse, JoinedMember};
 use super::subscription::{self, CONSUMER_PROTOCOL_TYPE, FAUST_ASSIGNOR, STREAMS_ASSIGNOR};
@@ -15,6 +15,7 @@ use crate::group::CoordinatorError;
 use crate::group::error::Result;
 use crate::group::heartbeat::{check_text, too_many_error, whole_millis};
 use crate::group::records::{ClassicMember, ClassicProtocol, MemberProtocol, Phase};
+use crate::group::starts::earlier_by;
 use crate::mutant::{self, Mutant};
 
 /// The length of a member id's random suffix, with its hyphen.
@@ -40,7 +41,8 @@ impl GroupTransition<'_> {
         let before = self.members().get(replaces.as_ref().unwrap_or(&member)).cloned();
         self.check_protocols(replaces.as_ref().unwrap_or(&member), &request)?;
         let assignment = before.as_ref().and_then(|before| before.assignment.clone());
-        let record = ClassicMember { assignment, ..member_record(&request) };
+        let running_since = self.running_since(&member, &request);
+        let record = ClassicMember { assignment, running_since, ..member_record(&request) };
         self.check_member_fits(before.as_ref(), &record)?;
         self.timers.cover_join(self.now.time, &record);
         let phase = self.phase();
@@ -104,6 +106,12 @@ impl GroupTransition<'_> {
             return Err(CoordinatorError::OtherProtocol { group: group.clone(), have });
         }
         Ok(())
+    }
+
+    /// Returns since when a member that joins has been running.
+    pub(super) fn running_since(&self, member: &str, request: &JoinGroup) -> Option<Timestamp> {
+        let known = self.members().get(member).and_then(|known| known.running_since);
+        known.or(Some(earlier_by(self.now.wall, request.connected_for)))
     }
 
     pub(super) fn resolve_member_id(
@@ -325,6 +333,7 @@ pub(super) fn member_record(request: &JoinGroup) -> ClassicMember {
         rebalance: whole_millis(rebalance),
         protocols: protocols.collect(),
         assignment: None,
+        running_since: None,
     }
 }
 

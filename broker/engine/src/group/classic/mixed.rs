@@ -64,6 +64,7 @@ impl GroupTransition<'_> {
         };
         let JoiningMember { member, replaces } = self.resolve_member_id(random, request)?;
         let known = replaces.as_ref().unwrap_or(&member);
+        let classic = ClassicMember { running_since: self.running_since(&member, request), ..classic };
         let mut record = classic.to_member_record(&subscription);
         Arc::make_mut(&mut record.topics).retain(|topic| !request.denied_topics.contains(topic));
         // A native member may process its partitions until its session ends, unless it has left.

@@ -63,6 +63,8 @@ pub struct JoinGroup {
     pub needs_id: bool,
     /// Whether the member understands [`JoinResponse::skip_assignment`]. True from request version 9 on.
     pub can_skip_assignment: bool,
+    /// The age of the member's connection. librdkafka connects when it subscribes, but joins only when one of its topics exists.
+    pub connected_for: Duration,
 }
 
 /// A `SyncGroup` request.

@@ -127,6 +127,7 @@ impl GroupTransition<'_> {
             }
         });
         let outcomes = outcomes.collect();
+        gone.iter().for_each(|member| self.change.release_starts_of(member));
         match gone.is_empty() {
             true => {}
             false if self.is_mixed() => self.remove_mixed_members(&gone),

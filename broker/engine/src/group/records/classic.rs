@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quire_protocol::limits;
+use quire_protocol::{Timestamp, limits};
 
 use super::{DecodeError, FieldReader, VERSION, Writer};
 
@@ -59,6 +59,8 @@ pub struct ClassicMember {
     pub protocols: Vec<MemberProtocol>,
     /// The member's last assignment; `None` before the first.
     pub assignment: Option<Bytes>,
+    /// Since when the member has been running; `None` if an older release wrote the record.
+    pub running_since: Option<Timestamp>,
 }
 
 /// A protocol that a member supports.
@@ -127,5 +129,15 @@ pub(super) fn decode_member(fields: &mut FieldReader<'_>) -> Result<ClassicMembe
         protocols.push(MemberProtocol { name, metadata });
     }
     let assignment = fields.read_option(|fields| fields.read_blob(limits::GROUP_METADATA_BYTES_MAX))?;
-    Ok(ClassicMember { instance, client, host, principal, session, rebalance, protocols, assignment })
+    Ok(ClassicMember {
+        instance,
+        client,
+        host,
+        principal,
+        session,
+        rebalance,
+        protocols,
+        assignment,
+        running_since: None,
+    })
 }

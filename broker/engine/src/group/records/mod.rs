@@ -4,7 +4,7 @@
 //! key    | v | kind | group | member             of kinds 2, 3, 4 and 6
 //!        | 1 | 1    | text  | text
 //!        | v | kind | group                      of kinds 1, 9 and 10
-//!        | v | kind | group | topic | partition  of kinds 5 and 8
+//!        | v | kind | group | topic | partition  of kinds 5, 8, 11 and 12
 //!        |   |      |       | 16    | u32
 //!        | v | kind | group | topic | partition | producer id (i64)  of kind 7
 //!        | v | kind                              of kind 0, the no-op record
@@ -16,7 +16,8 @@
 //! Kafka's consumer protocol has version 3: the principal is optional there, and an optional pattern follows it.
 //! A group with classic members has version 2, and more fields. A negative offset has version 2, and the same fields.
 //! A share group has version 3, with the fields of version 1. Its members have version 4, with the fields of version 3.
-//! Five values can have a [`note`]: a group has its owner's name, an offset that a Kafka client committed has `kafka`,
+//! Seven values can have a [`note`]: a group has its owner's name, both kinds of member have the time since which they run (`i64`),
+//! an offset that a Kafka client committed has `kafka`,
 //! one that a mirror copied has `copied`, a current assignment has the epochs in which the member got its partitions,
 //! a share partition has its initial offset and the count of records that reached the delivery limit,
 //! and a hold has the partitions of its earlier resets.
@@ -24,25 +25,26 @@
 
 mod assignment_epochs;
 mod classic;
+mod fields;
+mod gaps;
 mod hold;
 mod pending;
 mod share;
 
 use std::borrow::Cow;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use quire_protocol::{
-    CollectBTree, LeaderEpoch, Offset, PartitionIndex, ProducerId, Timestamp, TopicId, TopicPartition, limits,
-};
+use quire_protocol::{LeaderEpoch, Offset, ProducerId, Timestamp, TopicPartition, limits};
 
 use super::assignment::Assignor;
 use super::topics::{Partitions, TopicNames};
 pub use crate::coordination::KeyValue;
 use crate::coordination::note;
 pub use classic::{ClassicMember, ClassicProtocol, MemberProtocol, Phase};
+use fields::{FieldReader, Writer};
+pub use gaps::{Loss, LossCause, Losses, Start};
 pub use hold::{Hold, HoldPhase, LastReset, LiveReset, Pause, Positions};
 pub use pending::PendingOffset;
 pub use share::{GivenUp, ShareRecord, ShareToken};
@@ -179,6 +181,8 @@ pub struct MemberRecord {
     pub kind: MemberKind,
     /// The pattern that it subscribes to. Native members have none.
     pub pattern: Option<Pattern>,
+    /// Since when the member has been running; `None` if an older release wrote the record.
+    pub running_since: Option<Timestamp>,
 }
 
 /// A native member's current assignment.
@@ -340,6 +344,24 @@ pub enum Record {
         /// The reset; `None` deletes it.
         value: Option<Box<LastReset>>,
     },
+    /// The start of a partition without a committed offset.
+    Start {
+        /// The group.
+        group: Arc<str>,
+        /// The partition.
+        partition: TopicPartition,
+        /// The start; `None` deletes it.
+        value: Option<Start>,
+    },
+    /// The records of a partition that the group has passed without processing them.
+    Losses {
+        /// The group.
+        group: Arc<str>,
+        /// The partition.
+        partition: TopicPartition,
+        /// The losses; `None` deletes them.
+        value: Option<Losses>,
+    },
 }
 
 /// Why this release cannot decode a record.
@@ -381,6 +403,8 @@ impl Record {
             | Record::Share { group, .. }
             | Record::Hold { group, .. }
             | Record::LastReset { group, .. }
+            | Record::Start { group, .. }
+            | Record::Losses { group, .. }
             | Record::Offset { group, .. } => group,
         }
     }
@@ -430,6 +454,14 @@ impl Record {
                 key.put_u8(10).put_text(group);
                 value.as_deref().map(hold::encode_last_reset)
             }
+            Record::Start { group, partition, value } => {
+                key.put_u8(11).put_text(group).put_bytes(&partition.topic.0).put_u32(partition.partition.0);
+                value.as_ref().map(gaps::encode_start)
+            }
+            Record::Losses { group, partition, value } => {
+                key.put_u8(12).put_text(group).put_bytes(&partition.topic.0).put_u32(partition.partition.0);
+                value.as_ref().map(gaps::encode_losses)
+            }
         };
         (key.0.into(), value.map(|value| note::prepend_note(value.into(), &self.note())))
     }
@@ -443,6 +475,10 @@ impl Record {
                 KAFKA_CLIENT_NOTE.into()
             }
             Record::Offset { value: Some(CommittedOffset { is_copied: true, .. }), .. } => COPIED_NOTE.into(),
+            Record::Member { value: Some(MemberRecord { running_since: Some(since), .. }), .. }
+            | Record::Classic { value: Some(ClassicMember { running_since: Some(since), .. }), .. } => {
+                since.0.to_le_bytes().to_vec().into()
+            }
             Record::Current { value: Some(current), .. } => assignment_epochs::encode(current).into(),
             Record::Share { value: Some(stored), .. } => share::encode_note(stored).into(),
             Record::Hold { value: Some(stored), .. } => hold::encode_note(stored).into(),
@@ -459,6 +495,10 @@ impl Record {
             Record::Offset { value: Some(offset), .. } => {
                 offset.is_by_kafka_client = note == KAFKA_CLIENT_NOTE;
                 offset.is_copied = note == COPIED_NOTE;
+            }
+            Record::Member { value: Some(MemberRecord { running_since, .. }), .. }
+            | Record::Classic { value: Some(ClassicMember { running_since, .. }), .. } => {
+                *running_since = note.first_chunk().map(|bytes| Timestamp(i64::from_le_bytes(*bytes)));
             }
             Record::Current { value: Some(current), .. } => {
                 current.held_since = assignment_epochs::decode(current, note)
@@ -526,6 +566,16 @@ impl Record {
             10 => Record::LastReset {
                 group,
                 value: decode_value(value, VERSION, hold::decode_last_reset)?.map(Box::new),
+            },
+            11 => Record::Start {
+                group,
+                partition: key.read_partition()?,
+                value: decode_value(value, VERSION, gaps::decode_start)?,
+            },
+            12 => Record::Losses {
+                group,
+                partition: key.read_partition()?,
+                value: decode_value(value, VERSION, gaps::decode_losses)?,
             },
             _ => return Err(DecodeError::Field("kind")),
         };
@@ -625,6 +675,7 @@ fn decode_member(fields: &mut FieldReader<'_>) -> Result<MemberRecord, DecodeErr
         principal,
         kind,
         pattern,
+        running_since: None,
     })
 }
 
@@ -703,196 +754,5 @@ fn assignor_number(assignor: Assignor) -> u8 {
         Assignor::Range => 1,
         Assignor::RoundRobin => 2,
         Assignor::Sticky => 3,
-    }
-}
-
-struct Writer(Vec<u8>);
-
-impl Writer {
-    fn put_bytes(&mut self, bytes: &[u8]) -> &mut Writer {
-        self.0.extend_from_slice(bytes);
-        self
-    }
-
-    fn put_u8(&mut self, value: u8) -> &mut Writer {
-        self.put_bytes(&[value])
-    }
-
-    fn put_u32(&mut self, value: u32) -> &mut Writer {
-        self.put_bytes(&value.to_le_bytes())
-    }
-
-    fn put_i64(&mut self, value: i64) -> &mut Writer {
-        self.put_bytes(&value.to_le_bytes())
-    }
-
-    /// Writes a string with a `u16` length. Every stored string was checked against a limit that fits.
-    fn put_text(&mut self, text: &str) -> &mut Writer {
-        let length = u16::try_from(text.len()).expect("a text that is stored is within its limit");
-        self.put_bytes(&length.to_le_bytes()).put_bytes(text.as_bytes())
-    }
-
-    fn put_committed(&mut self, committed: &CommittedOffset) -> &mut Writer {
-        self.put_i64(committed.signed());
-        self.put_option(committed.leader_epoch, |out, epoch| out.put_u32(epoch.0));
-        self.put_text(&committed.metadata).put_i64(committed.committed_at.0)
-    }
-
-    fn put_topic_names(&mut self, names: &BTreeSet<Arc<str>>) -> &mut Writer {
-        names.iter().fold(self.put_u32(names.len() as u32), |out, name| out.put_text(name))
-    }
-
-    /// Writes bytes with a `u32` length.
-    fn put_blob(&mut self, bytes: &[u8]) -> &mut Writer {
-        self.put_u32(bytes.len() as u32).put_bytes(bytes)
-    }
-
-    fn put_option<T>(&mut self, value: Option<T>, write: impl FnOnce(&mut Writer, T) -> &mut Writer) {
-        self.put_u8(value.is_some().into());
-        if let Some(value) = value {
-            write(self, value);
-        }
-    }
-
-    fn put_partitions(&mut self, partitions: &Partitions) -> &mut Writer {
-        let topics: BTreeSet<TopicId> = partitions.iter().map(|partition| partition.topic).collect_set();
-        self.put_u32(topics.len() as u32);
-        let mut rest = partitions.iter().peekable();
-        for topic in topics {
-            self.put_bytes(&topic.0);
-            let count_at = self.0.len();
-            self.put_u32(0);
-            let mut count = 0u32;
-            while let Some(partition) = rest.next_if(|partition| partition.topic == topic) {
-                self.put_u32(partition.partition.0);
-                count += 1;
-            }
-            self.0[count_at..count_at + 4].copy_from_slice(&count.to_le_bytes());
-        }
-        self
-    }
-}
-
-struct FieldReader<'a> {
-    rest: &'a [u8],
-    what: &'static str,
-    version: u8,
-}
-
-impl FieldReader<'_> {
-    fn read_array<const N: usize>(&mut self) -> Result<[u8; N], DecodeError> {
-        let (field, rest) = self.rest.split_first_chunk::<N>().ok_or(DecodeError::Length(self.what))?;
-        self.rest = rest;
-        Ok(*field)
-    }
-
-    fn read_u8(&mut self) -> Result<u8, DecodeError> {
-        self.read_array::<1>().map(|[byte]| byte)
-    }
-
-    fn read_u32(&mut self) -> Result<u32, DecodeError> {
-        self.read_array().map(u32::from_le_bytes)
-    }
-
-    fn read_i64(&mut self) -> Result<i64, DecodeError> {
-        self.read_array().map(i64::from_le_bytes)
-    }
-
-    fn read_version(&mut self, known: u8) -> Result<(), DecodeError> {
-        self.version = self.read_u8()?;
-        if !(VERSION..=known).contains(&self.version) {
-            return Err(DecodeError::Version { what: self.what, version: self.version, known });
-        }
-        Ok(())
-    }
-
-    fn expect_end(&self) -> Result<(), DecodeError> {
-        if self.rest.is_empty() { Ok(()) } else { Err(DecodeError::Length(self.what)) }
-    }
-
-    fn read_text(&mut self, length_max: usize) -> Result<Arc<str>, DecodeError> {
-        let length = usize::from(u16::from_le_bytes(self.read_array()?));
-        if length > length_max {
-            return Err(DecodeError::Field("length of a text"));
-        }
-        let (text, rest) = self.rest.split_at_checked(length).ok_or(DecodeError::Length(self.what))?;
-        self.rest = rest;
-        std::str::from_utf8(text).map(Arc::from).map_err(|_| DecodeError::Field("text"))
-    }
-
-    fn read_blob(&mut self, length_max: usize) -> Result<Bytes, DecodeError> {
-        let length = self.read_u32()? as usize;
-        if length > length_max {
-            return Err(DecodeError::Field("length of bytes"));
-        }
-        let (bytes, rest) = self.rest.split_at_checked(length).ok_or(DecodeError::Length(self.what))?;
-        self.rest = rest;
-        Ok(Bytes::copy_from_slice(bytes))
-    }
-
-    fn read_topic_names(&mut self) -> Result<BTreeSet<Arc<str>>, DecodeError> {
-        let mut names = BTreeSet::new();
-        for _ in 0..self.read_u32()? {
-            let name = self.read_text(limits::TOPIC_NAME_BYTES_MAX)?;
-            if names.last().is_some_and(|last| *last >= name) {
-                return Err(DecodeError::Field("order of topics"));
-            }
-            names.insert(name);
-        }
-        Ok(names)
-    }
-
-    fn read_member_id(&mut self) -> Result<Arc<str>, DecodeError> {
-        self.read_text(limits::GROUP_MEMBER_ID_BYTES_MAX)
-    }
-
-    fn read_generation(&mut self) -> Result<Generation, DecodeError> {
-        let generation = Generation(self.read_u32()? as i32);
-        if generation < Generation::STATIC_LEAVE_EPOCH {
-            return Err(DecodeError::Field("epoch"));
-        }
-        Ok(generation)
-    }
-
-    fn read_assignor(&mut self) -> Result<Assignor, DecodeError> {
-        let number = self.read_u8()?;
-        let known = Assignor::ALL.into_iter().find(|assignor| assignor_number(*assignor) == number);
-        known.ok_or(DecodeError::Field("assignor"))
-    }
-
-    fn read_option<T>(
-        &mut self,
-        read: impl FnOnce(&mut Self) -> Result<T, DecodeError>,
-    ) -> Result<Option<T>, DecodeError> {
-        match self.read_u8()? {
-            0 => Ok(None),
-            1 => read(self).map(Some),
-            _ => Err(DecodeError::Field("mark of an optional field")),
-        }
-    }
-
-    fn read_partition(&mut self) -> Result<TopicPartition, DecodeError> {
-        Ok(TopicPartition { topic: TopicId(self.read_array()?), partition: PartitionIndex(self.read_u32()?) })
-    }
-
-    fn read_partitions(&mut self) -> Result<Partitions, DecodeError> {
-        let mut partitions = Partitions::new();
-        let mut last = None;
-        for _ in 0..self.read_u32()? {
-            let topic = TopicId(self.read_array()?);
-            let count = self.read_u32()?;
-            if count == 0 || last.is_some_and(|last| topic <= last) {
-                return Err(DecodeError::Field("set of topics"));
-            }
-            last = Some(topic);
-            for _ in 0..count {
-                let partition = TopicPartition { topic, partition: PartitionIndex(self.read_u32()?) };
-                if partitions.last().is_some_and(|last| *last >= partition) {
-                    return Err(DecodeError::Field("order of partitions"));
-                }
-                partitions.insert(partition);
-            }
-        }
-        Ok(partitions)
     }
 }

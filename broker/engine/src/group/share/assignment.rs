@@ -238,6 +238,7 @@ mod tests {
             awaits_offsets: false,
             returned_at: None,
             origin: crate::controller::image::origin::Origin::New,
+            created_at: quire_protocol::Timestamp(0),
             undeletion: None,
         };
         let everything = BTreeMap::from([(Arc::from("a"), topic.partitions().collect())]);

@@ -10,6 +10,7 @@ mod members;
 pub(super) mod request;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,12 +22,12 @@ use super::classic::request::ClassicRequest;
 use super::error::Result;
 use super::heartbeat::too_many_error;
 use super::offsets::check_offset_count;
-use super::records::{GivenUp, MemberKind, Protocol, Record, ShareRecord, ShareToken};
+use super::records::{GivenUp, LossCause, MemberKind, Protocol, Record, ShareRecord, ShareToken};
 use super::state::RECORD_OVERHEAD_BYTES;
 use super::{CoordinatorError, GroupUpdate, Groups, Request, Response};
 use crate::Random;
 use crate::mutant::{self, Mutant};
-use crate::share::{RunDetails, ShareState, StateRun};
+use crate::share::{DeletedRecords, RunDetails, ShareState, StateRun};
 use request::{ShareRequest, ShareResponse};
 
 /// Each state counts with at least 16 runs, so that ordinary acknowledgements succeed while the quota is exhausted.
@@ -41,11 +42,34 @@ impl Groups {
     ) -> Result<(Vec<Record>, Response)> {
         let mut change = GroupUpdate::of(self, request.group(), now);
         let response = match request {
-            ShareRequest::Load { partition, leader_epoch, initial, .. } => {
-                change.load_share(partition, leader_epoch, initial, ShareToken(random.next_u64()))?
+            ShareRequest::Load { partition, leader_epoch, initial, tombstones_to, .. } => {
+                let is_chosen =
+                    change.state().shares.get(&partition).is_none_or(|known| known.token.is_none());
+                let response =
+                    change.load_share(partition, leader_epoch, initial, ShareToken(random.next_u64()))?;
+                if is_chosen && matches!(response, ShareResponse::Loaded { .. }) {
+                    change.accept_removed_tombstones(partition, tombstones_to);
+                }
+                response
             }
-            ShareRequest::Write { partition, token, sequence, state, given_up, .. } => {
-                change.write_share(partition, token, sequence, state, given_up)?
+            ShareRequest::Write {
+                partition,
+                token,
+                sequence,
+                state,
+                given_up,
+                deleted,
+                tombstones_to,
+                ..
+            } => {
+                let before = change.state().shares.get(&partition).map(|known| known.state.start);
+                let passed = before.map(|before| before..state.start);
+                let response = change.write_share(partition, token, sequence, state, given_up)?;
+                // A repeated or fenced write changes nothing.
+                if let Some(passed) = passed.filter(|_| !change.records.is_empty()) {
+                    change.store_share_losses(partition, passed, deleted, tombstones_to);
+                }
+                response
             }
             ShareRequest::Check { partition, token, .. } => change
                 .share_with_token(partition, token)
@@ -106,6 +130,8 @@ impl Groups {
             | Request::RestoreOffsets { .. }
             | Request::Describe { .. }
             | Request::Hold(_)
+            | Request::Report { .. }
+            | Request::DismissLosses { .. }
             | Request::DeleteGroup { .. }
             | Request::Disconnected(_)
             | Request::List => return Ok(()),
@@ -263,6 +289,29 @@ impl GroupUpdate<'_> {
         self.check_share_growth(record.stored_bytes().saturating_sub(known.stored_bytes()))?;
         self.put_share(partition, Some(record));
         Ok(ShareResponse::Done)
+    }
+
+    /// Stores the losses of a write that has moved the start offset over the offsets `passed`.
+    fn store_share_losses(
+        &mut self,
+        partition: TopicPartition,
+        passed: Range<Offset>,
+        deleted: Option<DeletedRecords>,
+        tombstones_to: Offset,
+    ) {
+        // The group starts a new mirror at offset 0, wherever the source's log begins.
+        let starts_mirror = passed.start == Offset::ZERO && self.groups.topics.is_copying(partition.topic);
+        if starts_mirror {
+            return self.accept_removed_tombstones(partition, tombstones_to);
+        }
+        if !passed.is_empty() {
+            let kept_from = deleted.as_ref().map_or(passed.start, |deleted| deleted.offsets.end);
+            self.add_removed_tombstones(partition, kept_from..tombstones_to);
+        }
+        if let Some(DeletedRecords { offsets, count }) = deleted.filter(|deleted| !deleted.offsets.is_empty())
+        {
+            self.add_loss(partition, LossCause::Deleted, offsets, count);
+        }
     }
 
     fn reset_shares(

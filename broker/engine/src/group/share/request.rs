@@ -6,7 +6,7 @@ use std::sync::Arc;
 use quire_protocol::{LeaderEpoch, Offset, TopicId, TopicPartition};
 
 use crate::group::records::{ShareRecord, ShareToken};
-use crate::share::ShareState;
+use crate::share::{DeletedRecords, ShareState};
 
 /// A request for the stored state of a share group. Partition leaders send the first three.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -21,6 +21,8 @@ pub enum ShareRequest {
         leader_epoch: LeaderEpoch,
         /// The start offset to store if the partition has no state.
         initial: Option<Offset>,
+        /// Compaction may have removed tombstones below this offset.
+        tombstones_to: Offset,
     },
     /// Replaces a share partition's state. The response is `Done` or `Fenced`.
     Write {
@@ -36,6 +38,10 @@ pub enum ShareRequest {
         state: ShareState,
         /// How many records have reached the delivery limit since the previous write.
         given_up: u64,
+        /// The records that were deleted unfinished since the previous write.
+        deleted: Option<DeletedRecords>,
+        /// Compaction may have removed tombstones below this offset.
+        tombstones_to: Offset,
     },
     /// Checks that a token is still valid. The response is `Done` or `Fenced`.
     Check {

@@ -36,6 +36,7 @@ fn change_by(user: &str, group: &str, set: &[(&str, &str)], unset: &[&str]) -> R
 fn settings_are_typed_and_survive_replay() {
     let mut cluster = Cluster::with_three_brokers("2").0;
     let set = [
+        ("consumer.deleted.offset.reset", "none"),
         ("consumer.session.timeout.ms", "6000"),
         ("errors.deadletterqueue.copy.record.enable", "TRUE"),
         (keys::DEAD_LETTER_TOPIC, " dlq.mail "),
@@ -51,6 +52,7 @@ fn settings_are_typed_and_survive_replay() {
     cluster.request(change("mailers", &set, &[]));
     let seconds = Duration::from_secs;
     let expected = GroupConfig {
+        fails_at_deleted_offsets: true,
         share: ShareConfig {
             lock_duration: seconds(1),
             delivery_limit: 3,

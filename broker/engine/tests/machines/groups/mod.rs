@@ -6,6 +6,7 @@ mod client;
 mod consumers;
 mod coordinator;
 mod copied;
+mod gaps;
 mod graces;
 mod holds;
 mod log;

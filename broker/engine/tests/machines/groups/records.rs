@@ -7,8 +7,9 @@ use std::time::Duration;
 use proptest::prelude::*;
 use quire_engine::coordination::note::split_note;
 use quire_engine::group::records::{
-    ClassicMember, ClassicProtocol, CommittedOffset, CurrentAssignment, GroupRecord, KeyValue, MemberKind,
-    MemberProtocol, MemberRecord, Pattern, PendingOffset, Phase, Protocol, ShareRecord, ShareToken,
+    ClassicMember, ClassicProtocol, CommittedOffset, CurrentAssignment, GroupRecord, KeyValue, Loss,
+    LossCause, Losses, MemberKind, MemberProtocol, MemberRecord, Pattern, PendingOffset, Phase, Protocol,
+    ShareRecord, ShareToken, Start,
 };
 use quire_engine::group::request::PatternMatches;
 use quire_engine::group::request::{Commit, MemberRef, OffsetChange, OffsetToCommit, ResetOffsets};
@@ -65,6 +66,7 @@ fn any_classic_member() -> impl Strategy<Value = ClassicMember> {
         rebalance: Duration::from_millis(rest.1.into()),
         protocols: rest.2,
         assignment: rest.3,
+        running_since: (rest.0 % 2 == 0).then_some(Timestamp(rest.1.into())),
     })
 }
 
@@ -102,6 +104,7 @@ fn any_member() -> impl Strategy<Value = MemberRecord> {
             principal: rest.3,
             kind: if consumer.is_some() { MemberKind::Consumer } else { MemberKind::Native },
             pattern: consumer.flatten(),
+            running_since: (rest.1 % 2 == 0).then_some(Timestamp(rest.2.into())),
         }
     })
 }
@@ -133,6 +136,37 @@ fn any_committed_offset() -> impl Strategy<Value = CommittedOffset> {
     )
 }
 
+fn any_offset() -> impl Strategy<Value = Offset> {
+    (0..=Offset::MAX.0).prop_map(Offset)
+}
+
+fn any_start() -> impl Strategy<Value = Start> {
+    prop_oneof![
+        (any_offset(), any::<i64>(), any::<Option<u32>>()).prop_map(|(offset, until, session)| {
+            Start::First {
+                offset,
+                read_until: Timestamp(until),
+                reader_session: session.map(|ms| Duration::from_millis(ms.into())),
+            }
+        }),
+        (any_offset(), any_offset()).prop_map(|(end, skipped_to)| Start::Unknown { end, skipped_to }),
+    ]
+}
+
+fn any_losses() -> impl Strategy<Value = Losses> {
+    let causes = proptest::sample::subsequence(
+        &[LossCause::Deleted, LossCause::Tombstones, LossCause::Start][..],
+        0..=3,
+    );
+    (causes, [any_offset(), any_offset(), any_offset()], any::<u64>(), any::<i64>()).prop_map(
+        |(causes, [a, b, c], records, at)| {
+            let open =
+                causes.into_iter().map(|cause| Loss { cause, offsets: b..c, records, at: Timestamp(at) });
+            Losses { open: open.collect(), deleted: a..b, tombstones_to: c }
+        },
+    )
+}
+
 /// Few keys, so that records replace each other.
 fn any_record() -> impl Strategy<Value = Record> {
     let group = || proptest::sample::select(&["g", "h"][..]).prop_map(Arc::<str>::from);
@@ -153,6 +187,12 @@ fn any_record() -> impl Strategy<Value = Record> {
         }),
         (group(), 0..3u32, proptest::option::of(any_share())).prop_map(|(group, index, value)| {
             Record::Share { group, partition: partition("a", index), value }
+        }),
+        (group(), 0..3u32, proptest::option::of(any_start())).prop_map(|(group, index, value)| {
+            Record::Start { group, partition: partition("a", index), value }
+        }),
+        (group(), 0..3u32, proptest::option::of(any_losses())).prop_map(|(group, index, value)| {
+            Record::Losses { group, partition: partition("a", index), value }
         }),
         (group(), 0..3u32, 0..3u64, proptest::option::of(any_pending_offset())).prop_map(
             |(group, index, producer, value)| {
@@ -304,6 +344,7 @@ fn record_encoding_is_stable() {
         principal: None,
         kind: MemberKind::Native,
         pattern: None,
+        running_since: None,
     };
     let before = "000101007201006301006801000000010074000200000003000000";
     let named = |member: &MemberRecord| {

@@ -52,6 +52,7 @@ pub fn topic(name: &str, partitions: u32) -> Topic {
         awaits_offsets: false,
         returned_at: None,
         origin: Origin::Successor,
+        created_at: Timestamp(0),
         undeletion: None,
     }
 }
@@ -225,6 +226,7 @@ impl Rig {
                         self.unassigned.push(partitions)
                     }
                     Command::Notice(Notice::Abandoned(transaction)) => self.abandoned.push(transaction),
+                    Command::Notice(Notice::Lost { .. }) => {}
                     Command::Notice(Notice::Evicted(evicted)) => self.evicted.push(evicted.group),
                     Command::Notice(Notice::Removed { member, why, .. }) => {
                         self.removed.push(format!("{member} {why:?}"))

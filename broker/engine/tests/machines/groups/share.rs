@@ -48,6 +48,7 @@ fn try_load(rig: &mut Rig, epoch: u32, initial: Option<Offset>) -> Outcome {
             partition: partition("a", 0),
             leader_epoch: LeaderEpoch(epoch),
             initial,
+            tombstones_to: Offset::ZERO,
         },
     )
 }
@@ -72,7 +73,19 @@ fn write_giving_up(
     given_up: u64,
 ) -> Outcome {
     let partition = partition("a", 0);
-    send(rig, ShareRequest::Write { group: GROUP.into(), partition, token, sequence, state, given_up })
+    send(
+        rig,
+        ShareRequest::Write {
+            group: GROUP.into(),
+            partition,
+            token,
+            sequence,
+            state,
+            given_up,
+            deleted: None,
+            tombstones_to: Offset::ZERO,
+        },
+    )
 }
 
 fn is_valid(rig: &mut Rig, token: ShareToken) -> bool {

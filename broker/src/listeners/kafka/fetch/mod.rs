@@ -98,6 +98,7 @@ pub(super) async fn respond<'a>(
     let mut parts = requested_partitions(&topics, resolve);
     let mut fetch = FetchContext {
         client,
+        client_id,
         state: &mut state,
         rack: &request.rack_id,
         isolation: partitions::isolation_level(request.isolation_level),

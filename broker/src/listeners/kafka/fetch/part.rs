@@ -15,6 +15,7 @@ use quire_shard::error::RequestError;
 use super::offsets_view::OffsetsView;
 use super::state::FetchState;
 use crate::handlers::authorized::{AuthorizedTopic, ReadablePartition, ToConsume};
+use crate::handlers::group_gaps::GapOutcome;
 use crate::handlers::reading::{ArchiveCursor, ColdRead, FrameReader, ReadAheadState, ReadOutcome};
 use crate::listeners::kafka::addresses::NewLeader;
 use crate::listeners::kafka::client::Client;
@@ -24,6 +25,7 @@ use crate::listeners::kafka::partitions;
 /// State shared by the partitions of one fetch.
 pub(super) struct FetchContext<'a, 'b> {
     pub(super) client: &'a Client,
+    pub(super) client_id: &'b str,
     pub(super) state: &'b mut FetchState,
     /// The client's rack; empty if it names none.
     pub(super) rack: &'b str,
@@ -141,8 +143,27 @@ impl<'a> PartitionRead<'a> {
     pub(super) async fn refresh_and_read(&mut self, fetch: &mut FetchContext<'a, '_>) {
         let Some((topic, id)) = self.topic.zip(self.topic_partition()) else { return };
         self.download = None;
-        let outcome = match self.check_readable(fetch, topic, id) {
+        let mut checked = self.check_readable(fetch, topic, id);
+        if matches!(checked, Err(errors::OFFSET_OUT_OF_RANGE)) && (0..self.log_start).contains(&self.next) {
+            checked = Box::pin(self.resume_at_log_start(fetch, topic, id)).await;
+        }
+        let outcome = match checked {
             Ok(partition) if self.preferred.is_none() && self.next < self.readable_end && !fetch.is_full => {
+                let from = Offset(self.next as u64);
+                let tombstones_to = partition.tombstones_to();
+                if from < tombstones_to {
+                    let gaps = fetch.state.gaps.entry(id).or_default();
+                    if gaps.misses_tombstones(from, tombstones_to) {
+                        Box::pin(gaps.report_tombstones(
+                            &fetch.client.caller,
+                            Some(fetch.client_id),
+                            &partition,
+                            from,
+                        ))
+                        .await;
+                    }
+                }
+
                 let mut reading = FrameReader::new(partition, fetch.isolation);
                 reading.ahead = fetch.state.ahead.remove(&id).unwrap_or_default();
                 reading.cursor =
@@ -154,11 +175,14 @@ impl<'a> PartitionRead<'a> {
                     false => self.read_batches(fetch, &mut reading).await,
                 }
                 .map_err(error_code);
+                // Retention has passed the position during the read. The next fetch finds that gap, and reports it.
+                let is_overtaken = outcome == Err(errors::OFFSET_OUT_OF_RANGE)
+                    && reading.partition.log_start().0 as i64 > self.next;
                 self.cursor = reading.cursor;
                 if !matches!(reading.ahead, ReadAheadState::Off) {
                     fetch.state.ahead.insert(id, reading.ahead);
                 }
-                outcome
+                if is_overtaken { Ok(()) } else { outcome }
             }
             looked => looked.map(drop),
         };
@@ -170,6 +194,32 @@ impl<'a> PartitionRead<'a> {
                 (self.error, self.new_leader) = (error, fetch.client.new_leader_hint(id, error));
                 (self.log_start, self.last_stable_offset, self.high_watermark) = (-1, -1, -1);
                 self.is_aborted_null = error != errors::UNKNOWN_TOPIC_OR_PARTITION;
+            }
+        }
+    }
+
+    /// Moves a group's consumer from a deleted offset to the log start. Clients accept batches beyond their offset, as after a compaction.
+    async fn resume_at_log_start(
+        &mut self,
+        fetch: &mut FetchContext<'a, '_>,
+        topic: AuthorizedTopic<'a, ToConsume>,
+        id: TopicPartition,
+    ) -> Result<ReadablePartition<'a>, i16> {
+        let partition = topic.local_replica(id.partition).map_err(error_code)?;
+        let gaps = fetch.state.gaps.entry(id).or_default();
+        match gaps
+            .report_deleted(&fetch.client.caller, Some(fetch.client_id), &partition, Offset(self.next as u64))
+            .await
+        {
+            GapOutcome::OutOfRange => Err(errors::OFFSET_OUT_OF_RANGE),
+            GapOutcome::Unknown => Err(errors::NOT_LEADER_OR_FOLLOWER),
+            GapOutcome::Resumes { log_start } => {
+                self.next = log_start.0 as i64;
+                // If more records were deleted meanwhile, the client's next fetch reports them.
+                self.check_readable(fetch, topic, id).map_err(|error| match error {
+                    errors::OFFSET_OUT_OF_RANGE => errors::NOT_LEADER_OR_FOLLOWER,
+                    other => other,
+                })
             }
         }
     }

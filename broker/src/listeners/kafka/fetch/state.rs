@@ -14,6 +14,7 @@ use tokio::task::coop::unconstrained;
 
 use crate::handlers::authorized::ReadablePartition;
 use crate::handlers::caller::Caller;
+use crate::handlers::group_gaps::GapReporter;
 use crate::handlers::reading::{ArchiveCursor, ReadAheadState};
 use crate::handlers::throttle::Throttle;
 
@@ -28,6 +29,8 @@ pub(in crate::listeners::kafka) struct FetchState {
     changes: FuturesUnordered<BoxFuture<'static, TopicPartition>>,
     pub(super) ahead: HashMap<TopicPartition, ReadAheadState>,
     pub(super) cursors: HashMap<TopicPartition, ArchiveCursor>,
+    /// Only for the partitions in which the client has read in a gap.
+    pub(super) gaps: HashMap<TopicPartition, GapReporter>,
     /// `None` before the first fetch, and during a fetch.
     pub(in crate::listeners::kafka) throttle: Option<Throttle>,
 }

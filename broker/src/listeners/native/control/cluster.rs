@@ -24,6 +24,7 @@ use crate::config::KafkaSecurity;
 use crate::findings::{Finding, event_detail};
 use crate::handlers::caller::Caller;
 use crate::handlers::context::Context;
+use crate::handlers::group_gaps::losses::LossFinding;
 use crate::handlers::status::{self, BrokerCounts, Status};
 use crate::handlers::{cluster, findings, join};
 use crate::health_checks::Severity;
@@ -59,6 +60,7 @@ pub(super) async fn status(
         disk,
         conditions,
         events,
+        losses,
     } = status::status(caller).await?;
     let brokers_of = |nodes: &BTreeMap<u64, BrokerId>| {
         let brokers = nodes.values().map(|broker| broker.0).collect_set();
@@ -107,6 +109,7 @@ pub(super) async fn status(
         findings: events
             .into_iter()
             .map(encode_event)
+            .chain(losses.into_iter().map(encode_loss))
             .chain(conditions.into_iter().map(encode_condition))
             .collect(),
         kafka_addresses: kafka_addresses.collect(),
@@ -137,6 +140,14 @@ fn encode_condition(Finding { check, summary, detail }: Finding) -> control::Fin
     }
 }
 
+fn encode_loss(LossFinding { finding, group, at }: LossFinding) -> control::Finding {
+    control::Finding {
+        group: group.as_deref().map(str::to_owned),
+        event_at: Some(at.0),
+        ..encode_condition(finding)
+    }
+}
+
 fn encode_event(event: Event) -> control::Finding {
     let is_stored = event.number > 0;
     let (detail, advice) = event_detail(&event).encode();
@@ -149,6 +160,7 @@ fn encode_event(event: Event) -> control::Finding {
         severity: control::Severity::Event.into(),
         event_number: is_stored.then_some(event.number),
         event_at: is_stored.then_some(event.at.0),
+        group: None,
     }
 }
 

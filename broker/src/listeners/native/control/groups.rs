@@ -25,6 +25,7 @@ use quire_protocol::{
 };
 use quire_shard::error::{RequestError, Result};
 
+use super::group_losses;
 use super::values::decode_topic_id;
 use crate::coordinator::{CoordinatorLocation, MemberTimeout, OffsetRewind};
 use crate::handlers::caller::Caller;
@@ -386,7 +387,7 @@ fn decode_offsets(entry: &[control::CommittedOffset]) -> Result<Vec<OffsetToComm
     entry.iter().map(read).collect()
 }
 
-fn topic_name(image: &Image, topic: TopicId) -> String {
+pub(super) fn topic_name(image: &Image, topic: TopicId) -> String {
     image.topic(topic).map(|topic| topic.name.to_string()).unwrap_or_default()
 }
 
@@ -473,6 +474,8 @@ fn encode_description(
             .collect(),
         since_ms: rebalancing_for.or(empty_for),
         share: None,
+        losses: group_losses::encode_losses(image, group),
+        unknown_starts: group_losses::encode_unknown_starts(group),
         hold: group.hold.as_deref().map(|hold| encode_hold(hold, &group.awaited)),
         last_reset: group
             .last_reset

@@ -5,6 +5,7 @@ mod archive;
 mod cluster;
 mod elections;
 mod group_config;
+mod group_losses;
 mod groups;
 mod keys;
 mod mirrors;
@@ -149,6 +150,9 @@ pub(super) async fn respond(session: &Session, request: Request) -> Result<Respo
         Request::DeleteOffsets(request) => {
             Response::DeleteOffsets(groups::delete_offsets(caller, request).await?)
         }
+        Request::DismissLosses(request) => {
+            Response::DismissLosses(group_losses::dismiss(caller, request).await?)
+        }
         Request::DeleteGroup(request) => Response::DeleteGroup(groups::delete(caller, request).await?),
         Request::FindTransactionCoordinator(request) => {
             Response::FindTransactionCoordinator(transactions::find_coordinator(caller, request).await?)
@@ -264,6 +268,7 @@ pub(super) fn request_label(request: Option<&Request>) -> &'static str {
         Request::DescribeGroup(_) => "describe_group",
         Request::ResetOffsets(_) => "reset_offsets",
         Request::HoldGroup(_) => "hold_group",
+        Request::DismissLosses(_) => "dismiss_losses",
         Request::DeleteGroup(_) => "delete_group",
         Request::DeleteOffsets(_) => "delete_offsets",
         Request::InitProducer(_) => "init_producer",

@@ -1,5 +1,6 @@
 //! Diagnoses why a group is stuck or slow by comparing two snapshots of it. Does no I/O.
 
+mod losses;
 mod share;
 mod subscriptions;
 mod transactions;
@@ -20,6 +21,7 @@ use quire_client::{
 use quire_protocol::CollectBTree;
 use quire_protocol::{command, sent_letters};
 
+pub use losses::describe_loss;
 pub use share::{share_problem, share_settings};
 pub(super) use transactions::position;
 pub use transactions::{BlockingTransaction, TRANSACTION_AGE_MIN, TransactionOwner, waits_for_transaction};
@@ -96,6 +98,10 @@ pub struct Snapshot {
     pub dead_letter_problem: Option<Finding>,
     /// The group's outstanding dead letters, once [`check`](super::outstanding::check) has found some.
     pub outstanding_letters: Option<OutstandingLetters>,
+    /// The losses that have not been dismissed.
+    pub losses: Vec<quire_client::GroupLoss>,
+    /// See [`GroupReport::unknown_starts`].
+    pub unknown_starts: std::collections::BTreeMap<quire_client::TopicPartition, quire_client::Offset>,
     /// Set while the group is paused.
     pub pause: Option<GroupPause>,
     /// Set until the members have followed a pause or a live reset.
@@ -133,6 +139,8 @@ impl Snapshot {
             member_details: report.member_details,
             pending: report.pending,
             share: report.share,
+            losses: report.losses,
+            unknown_starts: report.unknown_starts,
             pause: report.pause,
             pending_change: report.pending_change,
             transactions: Vec::new(),
@@ -184,13 +192,14 @@ pub fn explain(earlier: &Snapshot, now: &Snapshot) -> Vec<Finding> {
         check_deleted_partitions(now, &mut findings);
         check_partitions(now, &mut findings);
         check_lag_growth(earlier, now, &mut findings);
+        losses::check_unknown_starts(now, &mut findings);
     }
     check_retention(now, &mut findings);
     findings.sort_by_key(|finding| finding.weight);
     findings
 }
 
-/// Returns those findings of [`explain`] which say that retention has deleted unprocessed records, or soon will.
+/// Returns those findings of [`explain`] which say that the group has lost records, or that retention will soon delete some.
 pub fn retention_findings(now: &Snapshot) -> Vec<Finding> {
     let mut findings = Vec::new();
     check_lost_records(now, &mut findings);
@@ -271,9 +280,10 @@ fn format_assignment(partitions: &[MemberPartition]) -> String {
 }
 
 fn check_lost_records(now: &Snapshot, findings: &mut Vec<Finding>) {
+    losses::check_losses(now, findings);
     for progress in &now.progress {
         let Ok(log) = &progress.log else { continue };
-        if log.lost > 0 {
+        if log.lost > 0 && !losses::is_stored_loss(now, progress) {
             let (topic, partition) = (&progress.topic, progress.id.partition);
             add_finding(
                 findings,
@@ -386,7 +396,9 @@ fn check_empty_group(now: &Snapshot, findings: &mut Vec<Finding>) {
             format!("when the transaction has ended, {}", start()),
         ),
         _ if now.progress.is_empty() => (Severity::Stuck, "it has committed nothing".to_owned(), start()),
-        0 if is_known && (share::has_passed_records(now) || now.outstanding_letters.is_some()) => {
+        0 if is_known
+            && (share::has_passed_records(now) || now.outstanding_letters.is_some() || has_lost(now)) =>
+        {
             (Severity::Note, "no record waits for it".to_owned(), idle_advice(now))
         }
         0 if is_known => (Severity::Note, "it has processed all records".to_owned(), idle_advice(now)),
@@ -402,6 +414,11 @@ fn check_empty_group(now: &Snapshot, findings: &mut Vec<Finding>) {
         }
     };
     add_finding(findings, weight, format!("the group has had no members{since}: {waiting}"), todo);
+}
+
+fn has_lost(now: &Snapshot) -> bool {
+    !now.losses.is_empty()
+        || now.progress.iter().any(|progress| progress.log.as_ref().is_ok_and(|log| log.lost > 0))
 }
 
 fn idle_advice(now: &Snapshot) -> String {

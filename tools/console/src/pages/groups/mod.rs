@@ -1,6 +1,7 @@
 //! Consumer groups: their list, the page of one group, and the changes to a group.
 
 mod delete;
+mod dismiss;
 mod figures;
 mod findings;
 mod history;
@@ -27,5 +28,6 @@ pub fn routes() -> Routes {
         .route(page::STREAM_PATH, get(page::stream))
         .merge(change::routes::<reset::ResetGroup>())
         .merge(change::routes::<pause::PauseGroup>())
+        .merge(change::routes::<dismiss::DismissLosses>())
         .merge(change::routes::<delete::DeleteGroup>())
 }

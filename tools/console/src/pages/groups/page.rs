@@ -14,6 +14,7 @@ use tokio::sync::Mutex;
 use tokio::time::timeout;
 
 use super::delete::DeleteGroup;
+use super::dismiss::DismissLosses;
 use super::pause::PauseGroup;
 use super::watch::{Status, Watch};
 use super::{figures, findings, members, partitions, reset};
@@ -136,11 +137,12 @@ impl Regions {
             Ok(status) => Regions {
                 pause_button: {
                     let resume = status.snapshot.pause.is_some();
-                    change::button(
-                        context,
-                        &PauseGroup { name: query.name.clone(), resume },
-                        if resume { "Resume" } else { "Pause" },
-                    )
+                    let pause = PauseGroup { name: query.name.clone(), resume };
+                    let dismiss = DismissLosses { name: query.name.clone(), until: 0 };
+                    html! {
+                        @if !status.snapshot.losses.is_empty() { (change::button(context, &dismiss, "Dismiss losses")) " " }
+                        (change::button(context, &pause, if resume { "Resume" } else { "Pause" }))
+                    }
                 },
                 facts: figures::render_facts(&status.snapshot),
                 figures: figures::render_lag(&status.lag, status.outlook),

@@ -411,6 +411,8 @@ impl World {
                     sequence: number as u64,
                     state,
                     given_up,
+                    deleted: load.partition.take_deleted(),
+                    tombstones_to: Offset::ZERO,
                 }
             }
             None if leader.awaited.is_some() => return,
@@ -419,6 +421,7 @@ impl World {
                 partition,
                 leader_epoch: LeaderEpoch(leader.epoch),
                 initial: None,
+                tombstones_to: Offset::ZERO,
             },
         });
         assert_eq!(leader.awaited.replace(number), None, "one write is in flight");

@@ -296,6 +296,9 @@ impl World {
                 Command::Notice(Notice::Unassigned { partitions, .. }) => {
                     return Err(format!("{partitions} partitions are unassigned without a read limit"));
                 }
+                Command::Notice(Notice::Lost { loss, .. }) => {
+                    return Err(format!("{loss:?} in a log without gaps"));
+                }
                 Command::Notice(Notice::Evicted(evicted)) => {
                     return Err(format!("{evicted:?} in an empty log"));
                 }
