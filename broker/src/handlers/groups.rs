@@ -17,7 +17,7 @@ use quire_engine::group::request::{
 use quire_engine::group::{CoordinatorError, Generation, ShareRequest, ShareResponse};
 use quire_protocol::transaction::TransactionErrorKind;
 use quire_protocol::{
-    ErrorCode, OFFSETS_TOPIC, PartitionIndex, Timestamp, TopicId, TopicPartition, group_name,
+    ErrorCode, OFFSETS_TOPIC, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition, group_name,
 };
 
 pub(crate) use super::access::GroupAction;
@@ -68,7 +68,7 @@ impl<'a> AuthorizedGroup<'a> {
     pub(crate) async fn send_raw(&self, request: Request) -> Result<Response, CoordinatorError> {
         let context = &self.caller.context;
         group_gaps::prepare_kafka_request(context, &request).await;
-        let reset = partitions_reset_by(&request);
+        let reset = offsets_reset_by(&request);
         let fetches_all = matches!(
             request,
             Request::FetchOffsets(FetchOffsets { partitions: None, .. })
@@ -81,7 +81,7 @@ impl<'a> AuthorizedGroup<'a> {
         }
         let mut response = change.finish_in_group(result)?;
         if !reset.is_empty() {
-            Box::pin(group_gaps::accept_removed_tombstones(context, &self.name.into(), reset)).await;
+            Box::pin(group_gaps::report_chosen(context, &self.name.into(), reset)).await;
         }
         if fetches_all
             && let Response::Offsets(offsets) | Response::StableOffsets { offsets, .. } = &mut response
@@ -305,7 +305,7 @@ pub(crate) async fn reset(caller: &Caller, reset: ResetOffsets, as_share_group: 
     if as_share_group {
         set_up_share_group(caller, &group).await?;
     }
-    let chosen = Vec::from_iter(reset.offsets.iter().map(|offset| offset.partition));
+    let chosen = Vec::from_iter(reset.offsets.iter().map(|offset| (offset.partition, offset.offset)));
     let request = if as_share_group || authorized.is_share_group().await? {
         let ResetOffsets { group, offsets, forget, is_partial_undo, principal } = reset;
         let starts = Vec::from_iter(offsets.iter().map(|it| (it.partition, it.offset)));
@@ -316,7 +316,7 @@ pub(crate) async fn reset(caller: &Caller, reset: ResetOffsets, as_share_group: 
     };
     match authorized.send(request).await? {
         Response::Done | Response::Share(ShareResponse::Done) => {
-            Box::pin(group_gaps::accept_removed_tombstones(&caller.context, &group, chosen)).await;
+            Box::pin(group_gaps::report_chosen(&caller.context, &group, chosen)).await;
             Ok(())
         }
         _ => Err(unexpected_response()),
@@ -357,8 +357,8 @@ pub(crate) async fn hold(caller: &Caller, group: &str, action: HoldAction) -> Re
 
     // The members may read from the new offsets before the coordinator has responded.
     if let HoldAction::Reset { offsets, .. } = &action {
-        let chosen = offsets.iter().map(|offset| offset.partition).collect();
-        Box::pin(group_gaps::accept_removed_tombstones(&caller.context, &group.into(), chosen)).await;
+        let chosen = offsets.iter().map(|offset| (offset.partition, offset.offset)).collect();
+        Box::pin(group_gaps::report_chosen(&caller.context, &group.into(), chosen)).await;
     }
 
     let mut starts = Box::pin(find_starts(&caller.context, &description, &action)).await;
@@ -439,11 +439,11 @@ pub(crate) async fn delete_offsets(caller: &Caller, group: &str, topic: TopicId)
     }
 }
 
-/// Returns the partitions that one of Kafka's tools resets with this request.
-fn partitions_reset_by(request: &Request) -> Vec<TopicPartition> {
+/// Returns the offsets that one of Kafka's tools sets with this request.
+fn offsets_reset_by(request: &Request) -> Vec<(TopicPartition, Offset)> {
     let Request::Commit(commit) = request else { return Vec::new() };
     let reset = commit.offsets.iter().filter(|offset| offset.change == OffsetChange::Reset);
-    reset.map(|offset| offset.partition).collect()
+    reset.map(|offset| (offset.partition, offset.offset)).collect()
 }
 
 /// Checks only the length. The coordinator applies the rules for new names, because a Kafka client may have

@@ -32,7 +32,7 @@ Both directions carry one JSON object a line, with the `id` of the job. Bytes ar
 
 Any job may have `access`: the settings for TLS and SASL, in the form that `config_for` names in clients.py.
 With `unconfigured`, `produce` and `join` take no other arguments, and keep the library's defaults. The drivers of confluent-kafka,
-aiokafka, Java and sarama have it.
+aiokafka, Java and sarama have it. That of confluent-kafka also takes `changed`, the few settings in which a member differs.
 """
 import collections
 import contextlib

@@ -22,9 +22,19 @@ class Service:
         self.cluster, self.driver, self.topic = cluster, driver, topic
 
     @contextlib.contextmanager
-    def running(self) -> Iterator[Job]:
-        with Job(self.driver, {"do": "join", "brokers": self.cluster.address, "topic": self.topic, "unconfigured": True}) as member:
+    def running(self, changed: dict[str, object] | None = None) -> Iterator[Job]:
+        arguments = {"do": "join", "brokers": self.cluster.address, "topic": self.topic, "unconfigured": True}
+        with Job(self.driver, arguments | ({"changed": changed} if changed else {})) as member:
             yield member
+
+    def wait_until_read(self, member: Job) -> None:
+        """Writes to partition 0 until the member has received a record."""
+
+        def has_read() -> bool:
+            self.produce(0, ["probe"])
+            return bool(member.records)
+
+        wait_for(f"a record of {self.topic}", has_read)
 
     def produce(self, partition: int, values: list[str]) -> None:
         self.cluster("produce", self.topic, "--partition", partition, input="".join(f"{value}\n" for value in values))
@@ -50,12 +60,7 @@ def restart_on_quiet_partitions(service: Service) -> list[str]:
     """Only one partition has had a record when the service stops. All get records before it starts again."""
     service.cluster("topic", "create", service.topic, "--partitions", PARTITIONS)
     with service.running() as member:
-
-        def has_read() -> bool:
-            service.produce(0, ["first"])
-            return bool(member.records)
-
-        wait_for(f"the first record of {service.topic}", has_read)
+        service.wait_until_read(member)
 
     expected = service.fill()
     with service.running() as member:
@@ -72,13 +77,34 @@ def start_before_the_topic(service: Service) -> list[str]:
         return service.skipped(member, service.fill())
 
 
+def restart_at_earliest_before_a_commit(service: Service) -> list[str]:
+    """A start that the brokers store must not move a consumer with `earliest` past the records that it has not committed."""
+    service.cluster("topic", "create", service.topic, "--partitions", PARTITIONS)
+    expected = service.fill()
+    problems = []
+    for _ in range(2):
+        with service.running({"auto.offset.reset": "earliest", "enable.auto.commit": False}) as member:
+            problems += service.skipped(member, expected)
+    return problems
+
+
+def restart_without_commits(service: Service) -> list[str]:
+    """A cache that follows its topic from the end must get no backlog."""
+    service.cluster("topic", "create", service.topic, "--partitions", 1)
+    for restarts in range(3):
+        with service.running({"enable.auto.commit": False}) as member:
+            service.wait_until_read(member)
+            if any(record.value == b"backlog" for record in list(member.records)):
+                return [f"{service.topic} got a backlog after {restarts} restarts"]
+        service.produce(0, ["backlog"])
+    print(f"{service.topic}: no backlog", flush=True)
+    return []
+
+
 def run(cluster: Hosts, drivers: dict[str, Driver]) -> None:
-    deployments = {"quiet": restart_on_quiet_partitions, "new": start_before_the_topic}
-    with ThreadPoolExecutor(len(drivers) * len(deployments)) as pool:
-        runs = [
-            pool.submit(deploy, Service(cluster, driver, f"{name}-{kind}"))
-            for name, driver in drivers.items()
-            for kind, deploy in deployments.items()
-        ]
+    deployments = [(name, deploy) for name in drivers for deploy in [restart_on_quiet_partitions, start_before_the_topic]]
+    deployments += [("confluent-kafka", deploy) for deploy in [restart_at_earliest_before_a_commit, restart_without_commits]]
+    with ThreadPoolExecutor(len(deployments)) as pool:
+        runs = [pool.submit(deploy, Service(cluster, drivers[name], f"{name}-{deploy.__name__}")) for name, deploy in deployments]
         problems = [problem for one in runs for problem in one.result()]
     assert not problems, "\n".join(problems)

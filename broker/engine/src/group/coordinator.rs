@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use quire_protocol::{CollectBTree, Offset, TopicId, TopicPartition};
+use quire_protocol::{CollectBTree, Offset, TopicId, TopicPartition, limits};
 
 use super::classic::{ClassicTimers, TransitionOutput};
 use super::description::{GroupDescription, GroupState, MemberState};
@@ -507,7 +507,10 @@ impl GroupMachine {
     }
 
     fn append(&mut self, now: Now, records: &[Record], output: &mut Output) {
-        self.append_in_chunks(now, records, records.len(), output);
+        // A group's removal can exceed one append. Its group record goes last, so the removal can be repeated.
+        let is_removal = matches!(records.last(), Some(Record::Group { value: None, .. }));
+        let chunk = if is_removal { limits::GROUP_OFFSETS_MAX } else { records.len() };
+        self.append_in_chunks(now, records, chunk, output);
     }
 
     /// Queues the records of one group. Each `chunk` of them is committed atomically.

@@ -174,6 +174,7 @@ impl GroupUpdate<'_> {
             metadata: offset.metadata,
             committed_at: self.now,
             is_by_kafka_client: false,
+            is_start: false,
             is_copied: true,
         };
         let more = value.stored_bytes().saturating_sub(known.map_or(0, CommittedOffset::stored_bytes));

@@ -28,11 +28,7 @@ impl GroupUpdate<'_> {
                 None => topics.has_partition(partition) && state.has_room_for(partition),
             };
 
-            // On a mirror, the source's offset must be able to replace this one.
-            let value = CommittedOffset {
-                is_copied: topics.is_copying(partition.topic),
-                ..CommittedOffset::at(start, self.now)
-            };
+            let value = CommittedOffset::start(start, self.now, topics.is_copying(partition.topic));
             if is_wanted && self.groups.additions_fit_quota(&self.id, value.stored_bytes()) {
                 self.store_offset(partition, value);
             }

@@ -13,6 +13,7 @@ use super::records::{
     CurrentAssignment, Generation, GroupRecord, MemberKind, MemberRecord, Protocol, Record,
 };
 use super::request::{Heartbeat, HeartbeatResponse, Response};
+use super::starts::Departure;
 use super::state::EMPTY_GROUP;
 use super::topics::TopicNames;
 use super::{CoordinatorError, GroupUpdate, Groups, share};
@@ -230,7 +231,7 @@ impl Groups {
         self.member(&request.group, &request.member)?;
         self.check_principal(&request.group, &request.member, &request.principal)?;
         let mut change = GroupUpdate::of(self, &request.group, now);
-        change.release_starts_of(&request.member);
+        change.release_starts_of(&request.member, Departure::Leave);
         change.remove_member(&request.member);
         change.start_generation();
         Ok((change.finish(), Response::Left))
@@ -249,7 +250,7 @@ impl Groups {
             ..CurrentAssignment::default()
         };
         let mut change = GroupUpdate::of(self, &request.group, now);
-        change.release_starts_of(&request.member);
+        change.release_starts_of(&request.member, Departure::Leave);
         change.put_current_assignment(&request.member, Some(away));
         Ok((change.finish(), Response::Left))
     }

@@ -21,7 +21,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use quire_protocol::{CollectBTree, Timestamp, TopicPartition, command, sentence};
+use quire_protocol::{CollectBTree, Offset, Timestamp, TopicPartition, command, sentence};
 
 use super::classic::subscription::{self, CONSUMER_PROTOCOL_TYPE, FAUST_ASSIGNOR, STREAMS_ASSIGNOR};
 use super::error::Result;
@@ -347,6 +347,9 @@ impl GroupUpdate<'_> {
                 None if self.state().is_share() => self.put_share(partition, None),
                 Some(_) if reset.by.is_none() && previous[&partition] == position => {
                     self.renew_offset(partition)
+                }
+                Some(Offset::ZERO) if reset.by.is_none() => {
+                    self.store_offset(partition, CommittedOffset::start(Offset::ZERO, self.now, false))
                 }
                 Some(offset) => self.store_offset(partition, CommittedOffset::at(offset, self.now)),
                 None => self.remove_offset(partition),

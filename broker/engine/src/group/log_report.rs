@@ -22,8 +22,8 @@ pub enum LogReport {
         /// Whether a committed offset that was deleted moves to the log start.
         resumes_at_log_start: bool,
     },
-    /// The group's position in these partitions is chosen now, so it does not need the tombstones that their logs lack already.
-    Chosen(Vec<(TopicPartition, LogBounds)>),
+    /// An operator or a new member has chosen these positions, or is about to.
+    Chosen(Vec<(TopicPartition, Offset, LogBounds)>),
     /// A consumer of the group reads from an offset after which the log lacks records.
     Read {
         /// The partition.
@@ -68,8 +68,8 @@ impl Groups {
                 }
             }
             LogReport::Chosen(logs) => {
-                for (partition, log) in logs {
-                    change.accept_removed_tombstones(partition, log.tombstones_to);
+                for (partition, target, log) in logs {
+                    change.on_position_chosen(partition, target, log);
                 }
             }
             LogReport::Read { partition, from, log } => change.on_read(partition, from, log),

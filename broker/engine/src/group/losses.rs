@@ -1,7 +1,7 @@
 //! Stores the records that a group has passed without processing them, until an operator dismisses the loss.
 //!
-//! A commit cannot show a loss: a consumer may have fetched records just before their deletion, and commit them afterwards. So the broker
-//! that finds a read in a gap reports it before it responds. A group that never returns reads nothing, and gets no loss.
+//! A commit cannot show a loss: a consumer may have fetched records just before their deletion, and commit them afterwards. So a loss is
+//! stored when a member fetches an offset in a gap, or reads there. A group that never returns does neither, and gets no loss.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -11,14 +11,13 @@ use quire_protocol::{Offset, Timestamp, TopicPartition, limits, sent_letters};
 use super::error::Result;
 use super::log_report::LogBounds;
 use super::records::{CommittedOffset, Loss, LossCause, Losses, MemberKind, Record};
-use super::request::Fetcher;
 use super::state::{Group, RECORD_OVERHEAD_BYTES};
 use super::{GroupUpdate, Groups};
 
 /// The estimated memory of a partition's losses, with one for each cause.
 pub(super) const LOSSES_BYTES: usize = RECORD_OVERHEAD_BYTES + 3 * size_of::<Loss>();
 
-/// A client that reads a partition. Reads name no group, so the coordinator compares these fields with its members' joins.
+/// A client that reads a partition. Reads name no group, so the coordinator compares the reader with its members' joins.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Reader {
     /// The principal that reads.
@@ -98,19 +97,21 @@ impl Groups {
         Ok(change.finish())
     }
 
+    /// Addresses are not compared, because a proxy can give a client another address at each broker.
     fn has_member_reading(&self, state: &Group, partition: TopicPartition, reader: &Reader) -> bool {
-        let Reader { principal, host, client } = reader.clone();
-        let Some(client) = client else {
-            let owner = state.native().owners.get(&partition).filter(|id| !state.classic().contains_key(*id));
-            return owner.and_then(|id| state.native().members.get(id)).is_some_and(|member| {
-                member.kind == MemberKind::Native
-                    && member.host == host
-                    && member.principal == Some(principal)
-            });
+        let is_reader = |id: &Arc<str>| match (state.classic().get(id), state.native().members.get(id)) {
+            (Some(member), _) => {
+                member.principal == reader.principal && Some(&member.client) == reader.client.as_ref()
+            }
+            (None, Some(member)) => {
+                let client = (member.kind != MemberKind::Native).then_some(&member.client);
+                member.principal.as_ref() == Some(&reader.principal) && client == reader.client.as_ref()
+            }
+            (None, None) => false,
         };
-        let fetcher = Fetcher { member: None, principal, client, host };
-        let mut members = state.members_matching(&fetcher);
-        members.any(|member| state.held_partitions(member, &self.topics).contains(&partition))
+        let mut readers =
+            state.classic().keys().chain(state.native().members.keys()).filter(|id| is_reader(id));
+        readers.any(|member| state.held_partitions(member, &self.topics).contains(&partition))
     }
 }
 
@@ -141,18 +142,21 @@ impl GroupUpdate<'_> {
     }
 
     pub(super) fn on_read(&mut self, partition: TopicPartition, from: Offset, log: LogBounds) {
-        let Some(committed) = self.state().offsets.get(&partition) else { return };
-        // The consumer has gone back by itself, or starts a mirror whose log begins after offset 0.
-        if from < committed.offset || (committed.is_copied && from == Offset::ZERO) {
+        let state = self.state();
+        let Some(committed) = state.offsets.get(&partition) else { return };
+        if from < committed.offset {
+            // The consumer has gone back by itself, unless the reader is another client with its name.
+            if committed.offset >= log.tombstones_to {
+                self.accept_removed_tombstones(partition, log.tombstones_to);
+            }
+            return;
+        }
+        // A mirror's log can begin after offset 0, and a group that never commits needs no particular record.
+        if (committed.is_copied && from == Offset::ZERO) || !state.is_committing() {
             return self.accept_removed_tombstones(partition, log.tombstones_to);
         }
 
-        // Many consumers commit the offset of a transaction's marker, and never pass it while the partition is idle. The log no longer
-        // says whether a single deleted offset was that marker.
-        let is_marker = log.has_transactions && log.start.since(from) == 1;
-        if !is_marker {
-            self.add_deleted(partition, from..log.start, log.start.since(from));
-        }
+        self.on_deleted(partition, from, log);
 
         // A consumer that has no record of the log yet has no key to delete.
         match from == Offset::ZERO {
@@ -161,8 +165,31 @@ impl GroupUpdate<'_> {
         }
     }
 
-    /// Stores that `records` of these offsets were deleted before the group got them.
-    pub(super) fn add_deleted(&mut self, partition: TopicPartition, offsets: Range<Offset>, records: u64) {
+    /// Stores that an operator or a new member has chosen `target` as the position. A group that was already behind removed tombstones
+    /// still lacks them, unless it reads the whole log again.
+    pub(super) fn on_position_chosen(&mut self, partition: TopicPartition, target: Offset, log: LogBounds) {
+        let state = self.state();
+        let previous = match state.positions([partition].iter())[&partition] {
+            Some(current) if current == target => {
+                state.last_reset.as_ref().and_then(|reset| *reset.previous.get(&partition)?)
+            }
+            current => current,
+        };
+        if target <= log.start || previous.is_none_or(|previous| previous >= log.tombstones_to) {
+            self.accept_removed_tombstones(partition, log.tombstones_to);
+        }
+    }
+
+    /// Stores that the offsets between `from` and the log start were deleted before the group got them.
+    pub(super) fn on_deleted(&mut self, partition: TopicPartition, from: Offset, log: LogBounds) {
+        let offsets = from..log.start;
+        let records = log.start.since(from);
+        // Many consumers commit the offset of a transaction's marker, and never pass it while the partition is idle. The log no longer
+        // says whether a single deleted offset was that marker.
+        if log.has_transactions && records == 1 {
+            return;
+        }
+
         let known =
             self.state().losses.get(&partition).map(|losses| losses.deleted.clone()).unwrap_or_default();
         let repeated = offsets.end.min(known.end).since(offsets.start.max(known.start));
@@ -185,7 +212,7 @@ impl GroupUpdate<'_> {
         });
     }
 
-    /// Stores that compaction has removed tombstones among these offsets, as far as that is news to the group.
+    /// Stores that compaction has removed tombstones among these offsets. Those that were reported or accepted do not count again.
     pub(super) fn add_removed_tombstones(&mut self, partition: TopicPartition, offsets: Range<Offset>) {
         let now = self.now;
         self.update_losses(partition, |losses| {

@@ -367,8 +367,8 @@ impl<'a> GroupUpdate<'a> {
     fn add(&mut self, record: Record) {
         self.created_topics.extend(self.topics_created_for(&record));
         if let Record::Offset { partition, value: Some(offset), .. } = &record {
-            let known = self.state().offsets.get(partition).and_then(|known| known.position());
-            self.has_first_commit |= known.is_none() && offset.position().is_some();
+            let had_commit = self.state().offsets.get(partition).is_some_and(|known| known.is_own_position());
+            self.has_first_commit |= !had_commit && offset.is_own_position();
         }
         self.groups.apply_record(&record);
         self.records.push(record);

@@ -477,6 +477,7 @@ impl OffsetToCommit {
             metadata: self.metadata.clone(),
             committed_at: now,
             is_by_kafka_client: false,
+            is_start: false,
             is_copied: false,
         }
     }

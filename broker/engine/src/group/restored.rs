@@ -52,6 +52,7 @@ impl Groups {
                 // The retention starts again, because no member could commit while the cluster was lost.
                 committed_at: now,
                 is_by_kafka_client: false,
+                is_start: false,
                 // The offset may lie beyond the restored log, so a member must be able to lower it.
                 is_copied: true,
             };

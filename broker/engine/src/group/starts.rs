@@ -35,6 +35,17 @@ use super::{AddedPartitions, GroupUpdate, Groups, Partitions};
 const COMMIT_DELAY_MAX: Duration = Duration::from_secs(15);
 /// The most starts that one update turns into commits, so that its records fit into one append. The others stay valid as they are.
 const SETTLED_STARTS_MAX: usize = 4096;
+/// A topic that is older than this when a member adds it to its subscription was not found by a refresh of the member's metadata.
+const DISCOVERY_TIME_MAX: Duration = Duration::from_secs(60 * 60);
+
+/// How a member has stopped reading a partition.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Departure {
+    /// The member leaves. If it commits at all, it has done so.
+    Leave,
+    /// The member may have crashed a whole session ago.
+    Silent,
+}
 
 /// The partitions that a member has got, with the group's positions there.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -54,6 +65,13 @@ pub enum StoredPosition {
     Start(Start),
     /// The group has neither.
     Missing,
+}
+
+impl Start {
+    /// Returns whether a member has fetched this start since it got the partition.
+    pub fn has_reader(&self) -> bool {
+        matches!(self, Start::First { reader_session: Some(_), .. } | Start::Unknown { has_reader: true, .. })
+    }
 }
 
 impl Groups {
@@ -86,9 +104,9 @@ impl Groups {
 
 impl Group {
     /// A native member commits its start before it reads.
-    fn is_committing(&self) -> bool {
+    pub(super) fn is_committing(&self) -> bool {
         let mut members = self.native().members.iter();
-        self.offsets.values().any(|offset| offset.position().is_some())
+        self.own_positions > 0
             || !self.pending.is_empty()
             || members
                 .any(|(id, member)| member.kind == MemberKind::Native && !self.classic().contains_key(id))
@@ -103,11 +121,13 @@ impl Group {
         if self.starts.is_empty() || self.members_matching(fetcher).next().is_none() {
             return Vec::new();
         }
-        let starts = wanted.iter().filter_map(|id| match self.stored_position(id)? {
-            StoredPosition::Start(Start::First { offset, .. }) => {
-                Some((*id, CommittedOffset::at(offset, Timestamp::NONE)))
+        let starts = wanted.iter().filter(|id| !self.offsets.contains_key(id)).filter_map(|id| {
+            match self.stored_position(id)? {
+                StoredPosition::Start(Start::First { offset, .. }) => {
+                    Some((*id, CommittedOffset::at(offset, Timestamp::NONE)))
+                }
+                _ => None,
             }
-            _ => None,
         });
         starts.collect()
     }
@@ -118,6 +138,15 @@ impl Group {
             return None;
         }
         match (self.offsets.get(partition), self.starts.get(partition)) {
+            // A hold commits the starts of any group, because it moves members by their offsets.
+            (Some(committed), _) if committed.is_start && self.hold.is_none() && !self.is_committing() => {
+                let start = Start::First {
+                    offset: committed.offset,
+                    read_until: Timestamp::NONE,
+                    reader_session: None,
+                };
+                Some(StoredPosition::Start(start))
+            }
             (Some(committed), _) => committed.position().map(StoredPosition::Committed),
             // A live reset has deleted the offset, so that the member's own setting applies.
             (None, _) if self.hold.as_ref().is_some_and(|hold| hold.moves(partition)) => None,
@@ -199,8 +228,10 @@ impl GroupUpdate<'_> {
 
         let added = names.into_iter().filter(|name| !known.contains(name));
         let added = added.filter_map(|name| self.groups.topics.by_name(name));
-        let created = added
-            .filter(|topic| topic.was_created_empty() && since.is_some_and(|since| since < topic.created_at));
+        let Some(since) = since.map(|since| since.max(earlier_by(self.now, DISCOVERY_TIME_MAX))) else {
+            return Vec::new();
+        };
+        let created = added.filter(|topic| topic.was_created_empty() && since < topic.created_at);
         created.map(|topic| topic.id).collect()
     }
 
@@ -235,10 +266,10 @@ impl GroupUpdate<'_> {
         session: Duration,
         resumes_at_log_start: bool,
     ) {
-        let state = self.state();
-        let Some(topic) = self.groups.topics.topic(partition.topic) else { return };
-        let position = state.stored_position(&partition).filter(|_| !topic.awaits_offsets);
-        let start = match position {
+        if self.groups.topics.topic(partition.topic).is_none_or(|topic| topic.awaits_offsets) {
+            return;
+        }
+        let start = match self.state().stored_position(&partition) {
             None => return,
             Some(StoredPosition::Committed(offset)) => {
                 return self.resume_after_gap(partition, offset, log, resumes_at_log_start);
@@ -247,7 +278,7 @@ impl GroupUpdate<'_> {
             Some(StoredPosition::Missing) => None,
         };
 
-        let is_committing = state.is_committing();
+        let is_committing = self.state().is_committing();
         let appended_at = log.first_record_age.map(|age| earlier_by(self.now, age));
         let reader_session = Some(session);
         let next = match start {
@@ -255,7 +286,7 @@ impl GroupUpdate<'_> {
             Some(Start::First { offset, read_until, reader_session: None })
                 if !is_committing && appended_at.is_some_and(|at| at < read_until) =>
             {
-                Start::Unknown { end: offset, skipped_to: offset }
+                Start::Unknown { end: offset, skipped_to: offset, has_reader: true }
             }
             Some(Start::First { offset, read_until, .. }) => {
                 let offset = if resumes_at_log_start { offset.max(log.start) } else { offset };
@@ -264,14 +295,29 @@ impl GroupUpdate<'_> {
             _ if log.start >= log.end => {
                 Start::First { offset: log.start, read_until: Timestamp::NONE, reader_session }
             }
-            Some(unknown) => unknown,
-            None => Start::Unknown { end: log.end, skipped_to: log.end },
+            Some(Start::Unknown { end, skipped_to, .. }) => {
+                Start::Unknown { end, skipped_to, has_reader: true }
+            }
+            None => Start::Unknown { end: log.end, skipped_to: log.end, has_reader: true },
         };
 
+        // The group needs the records from an unknown start on, whatever its members' setting is.
+        if let (true, Some(Start::Unknown { skipped_to, has_reader: false, .. })) = (is_committing, start) {
+            self.on_deleted(partition, skipped_to, log);
+        }
         self.accept_removed_tombstones(partition, log.tombstones_to);
         match next {
-            Start::First { offset, .. } if is_committing => self.commit_start(partition, offset, self.now),
+            Start::First { offset, .. } if is_committing => {
+                self.commit_start(partition, offset, self.now);
+                self.remove_start(partition);
+            }
             _ => self.put_start(partition, next),
+        }
+
+        // A start that a hold has committed is no longer needed in that form.
+        let state = self.state();
+        if !is_committing && state.starts.contains_key(&partition) && state.offsets.contains_key(&partition) {
+            self.add(Record::Offset { group: self.id.clone(), partition, value: None });
         }
     }
 
@@ -284,8 +330,8 @@ impl GroupUpdate<'_> {
                 let records = offsets.end.since(offsets.start);
                 self.add_loss(partition, LossCause::Start, offsets, records);
             }
-            (None, Some(&Start::Unknown { end, skipped_to })) if skipped_to < offsets.end => {
-                self.put_start(partition, Start::Unknown { end, skipped_to: offsets.end });
+            (None, Some(&Start::Unknown { end, skipped_to, has_reader })) if skipped_to < offsets.end => {
+                self.put_start(partition, Start::Unknown { end, skipped_to: offsets.end, has_reader });
                 if self.state().is_committing() {
                     self.settle_start(partition);
                 }
@@ -294,25 +340,22 @@ impl GroupUpdate<'_> {
         }
     }
 
-    /// Ends a member's reading of its partitions, as it leaves. A member that commits has done so by then.
-    pub(super) fn release_starts_of(&mut self, member: &str) {
+    /// Ends a member's reading of its partitions.
+    pub(super) fn release_starts_of(&mut self, member: &str, departure: Departure) {
         if self.state().starts.is_empty() {
             return;
         }
         for partition in self.state().held_partitions(member, &self.groups.topics) {
-            self.release_start(partition, |_| Duration::ZERO);
+            self.release_start(partition, departure);
         }
     }
 
-    /// Ends the reading of the partitions that no member has any more. Their member may have crashed a whole session ago.
+    /// Ends the reading of the partitions that no member has any more.
     pub(super) fn release_unread_starts(&mut self) {
         let state = self.state();
-        let read = state
-            .starts
-            .iter()
-            .filter(|(_, start)| matches!(start, Start::First { reader_session: Some(_), .. }));
-        for partition in Vec::from_iter(read.map(|(id, _)| *id).filter(|id| !state.is_being_read(id))) {
-            self.release_start(partition, |session| session + COMMIT_DELAY_MAX);
+        let read = state.starts.iter().filter(|(_, start)| start.has_reader()).map(|(id, _)| *id);
+        for partition in Vec::from_iter(read.filter(|id| !state.is_being_read(id))) {
+            self.release_start(partition, Departure::Silent);
         }
     }
 
@@ -321,7 +364,7 @@ impl GroupUpdate<'_> {
         let state = self.state();
         let unsettled = state.starts.iter().filter(|(id, start)| match start {
             Start::First { .. } => true,
-            Start::Unknown { end, skipped_to } => skipped_to > end || state.offsets.contains_key(id),
+            Start::Unknown { end, skipped_to, .. } => skipped_to > end || state.offsets.contains_key(id),
         });
         for partition in Vec::from_iter(unsettled.map(|(id, _)| *id).take(SETTLED_STARTS_MAX)) {
             self.settle_start(partition);
@@ -347,11 +390,11 @@ impl GroupUpdate<'_> {
                 self.commit_start(partition, offset, self.now)
             }
             Start::First { .. } => {}
-            Start::Unknown { end, skipped_to } => {
+            Start::Unknown { end, skipped_to, has_reader } => {
                 // A reset to a lower offset delivers the skipped records.
                 let skipped = end..committed.map_or(skipped_to, |committed| committed.min(skipped_to));
                 self.add_loss(partition, LossCause::Start, skipped.clone(), skipped.end.since(end));
-                self.put_start(partition, Start::Unknown { end: skipped_to, skipped_to });
+                self.put_start(partition, Start::Unknown { end: skipped_to, skipped_to, has_reader });
             }
         }
         if self.state().offsets.contains_key(&partition) {
@@ -359,22 +402,27 @@ impl GroupUpdate<'_> {
         }
     }
 
-    fn release_start(&mut self, partition: TopicPartition, uncertain_for: impl Fn(Duration) -> Duration) {
-        if let Some(&Start::First { offset, read_until, reader_session: Some(session) }) =
-            self.state().starts.get(&partition)
-        {
-            let read_until = read_until.max(earlier_by(self.now, uncertain_for(session)));
-            self.put_start(partition, Start::First { offset, read_until, reader_session: None });
-        }
+    fn release_start(&mut self, partition: TopicPartition, departure: Departure) {
+        let released = match self.state().starts.get(&partition) {
+            Some(&Start::First { offset, read_until, reader_session: Some(session) }) => {
+                let committed_until = match departure {
+                    Departure::Leave => self.now,
+                    Departure::Silent => earlier_by(self.now, session + COMMIT_DELAY_MAX),
+                };
+                Start::First { offset, read_until: read_until.max(committed_until), reader_session: None }
+            }
+            Some(&Start::Unknown { end, skipped_to, .. }) => {
+                Start::Unknown { end, skipped_to, has_reader: false }
+            }
+            _ => return,
+        };
+        self.put_start(partition, released);
     }
 
     /// Commits a start, as far as the limits allow.
     fn commit_start(&mut self, partition: TopicPartition, offset: Offset, committed_at: Timestamp) {
-        let value = CommittedOffset {
-            // On a mirror, the source's offset must be able to replace this one.
-            is_copied: self.groups.topics.is_copying(partition.topic),
-            ..CommittedOffset::at(offset, committed_at)
-        };
+        let value =
+            CommittedOffset::start(offset, committed_at, self.groups.topics.is_copying(partition.topic));
         if self.groups.additions_fit_quota(&self.id, value.stored_bytes())
             && self.state().has_room_for(partition)
         {

@@ -57,6 +57,7 @@ pub(super) static EMPTY_GROUP: Group = Group {
     starts: BTreeMap::new(),
     losses: BTreeMap::new(),
     commits: BTreeMap::new(),
+    own_positions: 0,
     bytes: 0,
 };
 
@@ -82,6 +83,8 @@ pub(super) struct Group {
     pub(super) losses: BTreeMap<TopicPartition, Losses>,
     /// The number of offsets for each commit time.
     commits: BTreeMap<Timestamp, usize>,
+    /// The number of offsets that the group or an operator has chosen.
+    pub(super) own_positions: usize,
     /// The estimated memory of the whole group.
     pub(super) bytes: usize,
 }
@@ -337,9 +340,11 @@ impl Group {
     fn apply_offset(&mut self, partition: &TopicPartition, value: Option<&CommittedOffset>) {
         if let Some(before) = self.offsets.get(partition) {
             count_down(&mut self.commits, before.committed_at);
+            self.own_positions -= usize::from(before.is_own_position());
         }
         if let Some(value) = value {
             count_up(&mut self.commits, value.committed_at);
+            self.own_positions += usize::from(value.is_own_position());
         }
         insert_or_remove(&mut self.offsets, partition, value);
     }

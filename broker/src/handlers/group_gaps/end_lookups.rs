@@ -8,7 +8,6 @@ use std::hash::BuildHasher;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use quire_base::threads::spawn_task;
 use quire_engine::group::{LogReport, Reader};
 use quire_host::metadata_log::Metadata;
 use quire_protocol::rpc::peer::{EndLookupsRequest, EndLookupsResponse, request, response};
@@ -115,14 +114,14 @@ pub(super) fn watch(
     if needed_from.is_empty() {
         return;
     }
-    let gaps = Arc::downgrade(gaps);
+    let weak = Arc::downgrade(gaps);
     let group = Arc::clone(group);
     // The leader compares with the age of its lookups, and the request takes time to reach it.
     let since = Instant::now() - SECOND_LOOKUP_TIME;
-    spawn_task("end lookups", async move {
+    gaps.spawn_report("end lookups", async move {
         for pause in PAUSES {
             sleep(pause).await;
-            let Some(gaps) = gaps.upgrade().filter(|_| !needed_from.is_empty()) else { return };
+            let Some(gaps) = weak.upgrade() else { return };
 
             let starts = gaps.fetch_starts(&reader, &needed_from, since).await;
             let skipped =
@@ -130,6 +129,9 @@ pub(super) fn watch(
             let skipped = Vec::from_iter(skipped.filter(|(_, offsets)| !offsets.is_empty()));
             if !skipped.is_empty() {
                 let _ = gaps.report(&group, LogReport::Skipped(skipped)).await;
+            }
+            if needed_from.is_empty() {
+                return;
             }
         }
     });

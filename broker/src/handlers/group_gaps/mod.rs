@@ -17,25 +17,30 @@ use std::collections::{HashMap, HashSet};
 use std::hash::{BuildHasher, RandomState};
 use std::sync::{Arc, Mutex};
 
+use quire_base::threads::spawn_task;
 use quire_engine::group::{LogBounds, LogReport, Reader, Request};
 use quire_protocol::rpc::peer::{self, Backlog};
 use quire_protocol::sync::lock;
 use quire_protocol::{Offset, PartitionIndex, TopicId, TopicPartition};
 use quire_shard::error::Result;
+use tokio::sync::Semaphore;
 
 use crate::cluster::ClusterView;
 use crate::coordinator::Coordinators;
-pub(super) use assignment::{accept_removed_tombstones, prepare_kafka_request, prepare_native_fetch};
+pub(super) use assignment::{prepare_kafka_request, prepare_native_fetch, report_chosen};
 pub(crate) use reads::{GapOutcome, GapReporter};
 
 /// The most entries in each table, in about 10 MiB. Beyond that, the table starts empty again.
 const ENTRIES_MAX: usize = 200_000;
+/// The most reports that run in the background at once. Further ones are dropped.
+const BACKGROUND_REPORTS_MAX: usize = 1024;
 
-/// The tables are in memory. A missing entry can hide a loss, and never invents one.
+/// The tables are in memory, so a restart can hide a loss.
 pub(crate) struct GroupGaps {
     cluster: ClusterView,
     coordinators: Coordinators,
     hasher: RandomState,
+    background: Arc<Semaphore>,
     /// Kafka's clients that have fetched a group's offset without being members, by a hash of group, partition and client.
     own_consumers: Mutex<HashSet<u64>>,
     /// The last offset lookups of Kafka's clients, by a hash of partition and client.
@@ -48,6 +53,7 @@ impl GroupGaps {
             cluster: cluster.clone(),
             coordinators,
             hasher: RandomState::new(),
+            background: Arc::new(Semaphore::new(BACKGROUND_REPORTS_MAX)),
             own_consumers: Mutex::default(),
             lookups: Mutex::default(),
         });
@@ -64,6 +70,15 @@ impl GroupGaps {
             .send("", group, Request::Report { group: Arc::clone(group), report })
             .await
             .map(drop)
+    }
+
+    fn spawn_report(&self, name: &'static str, report: impl Future<Output = ()> + Send + 'static) {
+        if let Ok(permit) = Arc::clone(&self.background).try_acquire_owned() {
+            spawn_task(name, async move {
+                report.await;
+                drop(permit);
+            });
+        }
     }
 
     /// Remembers a client that may assign these partitions to itself.

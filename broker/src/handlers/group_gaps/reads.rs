@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use quire_base::tasks::join_all;
-use quire_base::threads::spawn_task;
 use quire_engine::group::{LogBounds, LogReport, Reader, ReadingGroup};
 use quire_host::metadata_log::Metadata;
 use quire_protocol::rpc::peer::{ReadGapRequest, ReadGapResponse, request, response};
@@ -39,7 +38,7 @@ pub(crate) struct GapReporter {
     failing_since: Option<Instant>,
 }
 
-/// What becomes of a read before the log start.
+/// The outcome of a read before the log start.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum GapOutcome {
     /// The reader is a group's consumer, and continues at the log start.
@@ -119,7 +118,7 @@ impl GapReporter {
             caller.context.features.gaps.broadcast(reader_of(caller, client), partition.id(), from, log);
         // Most readers of a compacted topic start at its beginning. They lose nothing, and need not wait.
         match from == Offset::ZERO {
-            true => _ = spawn_task("read gap", report.map(drop)),
+            true => caller.context.features.gaps.spawn_report("read gap", report.map(drop)),
             false => _ = report.await,
         }
     }
@@ -136,7 +135,7 @@ impl GroupGaps {
     ) -> impl Future<Output = ReadGapResponse> + use<> {
         let image = self.cluster.metadata.image();
         let has_groups = image.topic(id.topic).is_some_and(|topic| !is_internal_topic(&topic.name));
-        let offsets = image.topic_named(OFFSETS_TOPIC).filter(|_| has_groups);
+        let offsets = if has_groups { image.topic_named(OFFSETS_TOPIC) } else { None };
         let coordinators = offsets
             .iter()
             .flat_map(|topic| topic.partitions.iter())
@@ -194,7 +193,7 @@ impl GroupGaps {
 
         let mut response = ReadGapResponse { resumes: false, is_complete };
         for ReadingGroup { group, committed, has_members } in groups {
-            // A group without members has no assignment at which the tombstones that it never needed are stored.
+            // An assignment stores which tombstones were gone before a group began. Without members, the group has no assignment.
             let log = if has_members { log } else { LogBounds { tombstones_to: Offset::ZERO, ..log } };
             let has_lost = committed <= from && from < log.start;
             if !has_lost && log.tombstones_to <= from.max(log.start) {

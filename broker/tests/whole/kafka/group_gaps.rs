@@ -142,7 +142,8 @@ async fn a_stopped_group_continues_at_the_log_start() -> Result<()> {
 async fn a_running_member_loses_only_the_records_that_it_has_not_fetched() -> Result<()> {
     let (broker, mut producer) = start_with_coordinator().await?;
     let (mut member, _) = Member::start(&broker).await?;
-    produce(&mut producer, &["a", "b", "c", "d", "e"]).await?;
+    produce(&mut producer, &["a", "b"]).await?;
+    producer.produce(batch(1, &["c", "d", "e"])).await?;
     member.commit(1).await?;
 
     producer.delete_records(TOPIC, &[(0, 2)]).await?;

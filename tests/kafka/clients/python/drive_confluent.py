@@ -89,7 +89,7 @@ def consume(job):
 
 def join(job):
     if job.unconfigured:
-        with closing(Consumer({"bootstrap.servers": job.brokers, "group.id": job.topic})) as consumer:
+        with closing(Consumer({"bootstrap.servers": job.brokers, "group.id": job.topic} | job.changed)) as consumer:
             consumer.subscribe([job.topic])
             read(job, consumer)
         return

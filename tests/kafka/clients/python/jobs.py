@@ -15,7 +15,7 @@ class Job:
     """The arguments are attributes."""
 
     def __init__(self, arguments):
-        self.arguments = {"access": {}, "committed": False, "unconfigured": False} | arguments
+        self.arguments = {"access": {}, "committed": False, "unconfigured": False, "changed": {}} | arguments
         self.input, self.ended = queue.Queue(), threading.Event()
 
     def __getattr__(self, name: str) -> Any:

@@ -43,12 +43,9 @@ pub(super) async fn run(client: &Client, args: &DismissArgs) -> Result<(), Failu
         }
     }
 
-    let groups = report
-        .findings
-        .iter()
-        .filter(|_| args.all)
-        .filter_map(|finding| Some((finding.group.as_ref()?, &finding.summary)));
-    let groups = Vec::from_iter(groups);
+    let groups =
+        report.findings.iter().filter_map(|finding| Some((finding.group.as_ref()?, &finding.summary)));
+    let groups = if args.all { Vec::from_iter(groups) } else { Vec::new() };
     for (group, summary) in &groups {
         losses::dismiss(client, group).await?;
         match args.output.json {

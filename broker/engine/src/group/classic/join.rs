@@ -15,7 +15,7 @@ use crate::group::CoordinatorError;
 use crate::group::error::Result;
 use crate::group::heartbeat::{check_text, too_many_error, whole_millis};
 use crate::group::records::{ClassicMember, ClassicProtocol, MemberProtocol, Phase};
-use crate::group::starts::earlier_by;
+use crate::group::starts::{Departure, earlier_by};
 use crate::mutant::{self, Mutant};
 
 /// The length of a member id's random suffix, with its hyphen.
@@ -231,6 +231,7 @@ impl GroupTransition<'_> {
         let instance = record.instance.clone().unwrap_or_default();
         let error = CoordinatorError::InstanceInUse { instance, member: after.clone() };
         self.reject_parked(before, &error);
+        self.change.release_starts_of(before, Departure::Silent);
         self.put_member(after, Some(record));
         if let Some(protocol) = self.protocol().filter(|protocol| protocol.leader == *before).cloned() {
             self.put_group(self.generation(), ClassicProtocol { leader: after.clone(), ..protocol });

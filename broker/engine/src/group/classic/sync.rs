@@ -11,6 +11,7 @@ use super::{GroupTransition, copy_bytes, subscription};
 use crate::coordination::RequestId;
 use crate::group::error::Result;
 use crate::group::records::{ClassicMember, ClassicProtocol, Phase};
+use crate::group::starts::Departure;
 use crate::group::{CoordinatorError, heartbeat};
 
 impl GroupTransition<'_> {
@@ -127,7 +128,7 @@ impl GroupTransition<'_> {
             }
         });
         let outcomes = outcomes.collect();
-        gone.iter().for_each(|member| self.change.release_starts_of(member));
+        gone.iter().for_each(|member| self.change.release_starts_of(member, Departure::Leave));
         match gone.is_empty() {
             true => {}
             false if self.is_mixed() => self.remove_mixed_members(&gone),

@@ -3,8 +3,8 @@
 //! ```text
 //! start   | 1 | offset | read until | reader's session (ms) |     a first offset
 //!         |   | u64    | i64        | optional u32          |
-//!         | 2 | end | skipped to |                                an unknown start
-//!         |   | u64 | u64        |
+//!         | 2 | end | skipped to | has reader |                   an unknown start
+//!         |   | u64 | u64        | u8         |
 //! losses  | deleted from | deleted to | tombstones to | count | each: cause | from | to  | records | time |
 //!         | u64          | u64        | u64           | u8    |       u8    | u64  | u64 | u64     | i64  |
 //! ```
@@ -34,6 +34,8 @@ pub enum Start {
         end: Offset,
         /// The offset at which a later member has started, or `end` if none has started beyond it.
         skipped_to: Offset,
+        /// Whether a member has fetched the offset since it got the partition, and so has chosen its start already.
+        has_reader: bool,
     },
 }
 
@@ -79,7 +81,9 @@ pub(super) fn encode_start(start: &Start) -> Vec<u8> {
             out.put_u8(1).put_offset(offset).put_i64(read_until.0);
             out.put_option(reader_session, |out, session| out.put_u32(session.as_millis() as u32));
         }
-        Start::Unknown { end, skipped_to } => _ = out.put_u8(2).put_offset(end).put_offset(skipped_to),
+        Start::Unknown { end, skipped_to, has_reader } => {
+            out.put_u8(2).put_offset(end).put_offset(skipped_to).put_u8(has_reader.into());
+        }
     }
     out.0
 }
@@ -93,7 +97,11 @@ pub(super) fn decode_start(fields: &mut FieldReader<'_>) -> Result<Start, Decode
                 .read_option(FieldReader::read_u32)?
                 .map(|ms| Duration::from_millis(ms.into())),
         }),
-        2 => Ok(Start::Unknown { end: fields.read_offset()?, skipped_to: fields.read_offset()? }),
+        2 => Ok(Start::Unknown {
+            end: fields.read_offset()?,
+            skipped_to: fields.read_offset()?,
+            has_reader: fields.read_option(|_| Ok(()))?.is_some(),
+        }),
         _ => Err(DecodeError::Field("kind of start")),
     }
 }

@@ -18,7 +18,8 @@
 //! A share group has version 3, with the fields of version 1. Its members have version 4, with the fields of version 3.
 //! Seven values can have a [`note`]: a group has its owner's name, both kinds of member have the time since which they run (`i64`),
 //! an offset that a Kafka client committed has `kafka`,
-//! one that a mirror copied has `copied`, a current assignment has the epochs in which the member got its partitions,
+//! one that a mirror copied has `copied`, one that is a stored start has `start`,
+//! a current assignment has the epochs in which the member got its partitions,
 //! a share partition has its initial offset and the count of records that reached the delivery limit,
 //! and a hold has the partitions of its earlier resets.
 //! Only a key's latest value counts, so compaction and a second replay change nothing.
@@ -65,6 +66,8 @@ const NEGATIVE_VERSION: u8 = 2;
 
 /// The note of an offset that a Kafka client committed.
 const KAFKA_CLIENT_NOTE: &[u8] = b"kafka";
+/// The note of an offset that the coordinator stored as a start.
+const START_NOTE: &[u8] = b"start";
 /// The note of an offset that a mirror copied.
 const COPIED_NOTE: &[u8] = b"copied";
 
@@ -217,6 +220,8 @@ pub struct CommittedOffset {
     pub committed_at: Timestamp,
     /// Whether a Kafka client committed it. Kafka's tools store any number, also one that was copied from another cluster.
     pub is_by_kafka_client: bool,
+    /// Whether the coordinator stored it as the partition's start. Such an offset does not show that the group commits.
+    pub is_start: bool,
     /// Whether a mirror copied it from its source, and may replace it; or a restore from the archive.
     pub is_copied: bool,
 }
@@ -231,8 +236,23 @@ impl CommittedOffset {
             metadata: Arc::default(),
             committed_at,
             is_by_kafka_client: false,
+            is_start: false,
             is_copied: false,
         }
+    }
+
+    /// Returns the offset at which the coordinator starts a partition. On a mirror, the source's offset must be able to replace it.
+    pub(super) fn start(offset: Offset, committed_at: Timestamp, is_mirror: bool) -> CommittedOffset {
+        CommittedOffset {
+            is_copied: is_mirror,
+            is_start: !is_mirror,
+            ..CommittedOffset::at(offset, committed_at)
+        }
+    }
+
+    /// Returns whether the group or an operator has chosen this position.
+    pub(super) fn is_own_position(&self) -> bool {
+        self.negative.is_none() && !self.is_start
     }
 
     /// Returns the number that was committed.
@@ -475,6 +495,7 @@ impl Record {
                 KAFKA_CLIENT_NOTE.into()
             }
             Record::Offset { value: Some(CommittedOffset { is_copied: true, .. }), .. } => COPIED_NOTE.into(),
+            Record::Offset { value: Some(CommittedOffset { is_start: true, .. }), .. } => START_NOTE.into(),
             Record::Member { value: Some(MemberRecord { running_since: Some(since), .. }), .. }
             | Record::Classic { value: Some(ClassicMember { running_since: Some(since), .. }), .. } => {
                 since.0.to_le_bytes().to_vec().into()
@@ -495,6 +516,7 @@ impl Record {
             Record::Offset { value: Some(offset), .. } => {
                 offset.is_by_kafka_client = note == KAFKA_CLIENT_NOTE;
                 offset.is_copied = note == COPIED_NOTE;
+                offset.is_start = note == START_NOTE;
             }
             Record::Member { value: Some(MemberRecord { running_since, .. }), .. }
             | Record::Classic { value: Some(ClassicMember { running_since, .. }), .. } => {
@@ -732,6 +754,7 @@ fn decode_committed(fields: &mut FieldReader<'_>) -> Result<CommittedOffset, Dec
         metadata: fields.read_text(limits::COMMIT_METADATA_BYTES_MAX)?,
         committed_at: Timestamp(fields.read_i64()?),
         is_by_kafka_client: false,
+        is_start: false,
         is_copied: false,
     })
 }

@@ -66,7 +66,9 @@ impl Groups {
                 let passed = before.map(|before| before..state.start);
                 let response = change.write_share(partition, token, sequence, state, given_up)?;
                 // A repeated or fenced write changes nothing.
-                if let Some(passed) = passed.filter(|_| !change.records.is_empty()) {
+                if let Some(passed) = passed
+                    && !change.records.is_empty()
+                {
                     change.store_share_losses(partition, passed, deleted, tombstones_to);
                 }
                 response

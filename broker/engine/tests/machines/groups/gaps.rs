@@ -294,8 +294,36 @@ fn only_tombstones_that_are_removed_after_the_group_began_are_a_loss() {
     assert_eq!(service.losses(), [(LossCause::Tombstones, 50..60, 10)]);
 
     service.dismiss(Timestamp(i64::MAX));
-    service.report(LogReport::Chosen(vec![(partition("a", 0), compacted(70))]));
+    service.report(LogReport::Chosen(vec![(partition("a", 0), Offset(0), compacted(70))]));
     service.read(10, compacted(70));
+    assert_eq!(service.losses(), [], "the group reads the whole log again");
+
+    service.report(LogReport::Chosen(vec![(partition("a", 0), Offset(11), compacted(80))]));
+    service.read(0, compacted(80));
+    service.read(11, compacted(80));
+    assert_eq!(
+        service.losses(),
+        [(LossCause::Tombstones, 70..80, 10)],
+        "neither a skip nor another reader hides it"
+    );
+}
+
+#[test]
+fn a_start_that_was_committed_does_not_make_a_group_one_that_commits() {
+    // Below level 8, the start of a new topic is a commit.
+    let mut service = Service::at_level(Level(7));
+    service.rig.handle(Input::Topics(at_level(Level(7), [])));
+    let member = service.rig.join_now(consumer_join("c")).member;
+    service.rig.handle(Input::Topics(at_level(Level(7), [Topic { origin: Origin::New, ..topic("a", 2) }])));
+    assert_eq!(service.fetch_as("a tool"), [Some(0), Some(0)]);
+    service.rig.leave(vec![leaving_member(&member)]);
+
+    service
+        .rig
+        .handle(Input::Topics(at_level(Level::CURRENT, [Topic { origin: Origin::New, ..topic("a", 2) }])));
+    assert_eq!(service.start([log_since(3..5, SECOND), log(0..0)]), [Some(3), Some(0)]);
+    service.stop();
+    assert_eq!(service.start([log_since(4..5, SECOND), log(0..0)]), [None, Some(0)]);
     assert_eq!(service.losses(), []);
 }
 

@@ -131,6 +131,7 @@ fn any_committed_offset() -> impl Strategy<Value = CommittedOffset> {
             metadata,
             committed_at: Timestamp(committed_at),
             is_by_kafka_client: false,
+            is_start: false,
             is_copied: false,
         },
     )
@@ -149,7 +150,8 @@ fn any_start() -> impl Strategy<Value = Start> {
                 reader_session: session.map(|ms| Duration::from_millis(ms.into())),
             }
         }),
-        (any_offset(), any_offset()).prop_map(|(end, skipped_to)| Start::Unknown { end, skipped_to }),
+        (any_offset(), any_offset(), any::<bool>())
+            .prop_map(|(end, skipped_to, has_reader)| Start::Unknown { end, skipped_to, has_reader }),
     ]
 }
 
@@ -322,6 +324,7 @@ fn record_encoding_is_stable() {
         metadata: "x".into(),
         committed_at: Timestamp(5),
         is_by_kafka_client: false,
+        is_start: false,
         is_copied: false,
     };
     let value = Some(CommittedOffset { offset: Offset::ZERO, negative: Some(-2), ..committed.clone() });

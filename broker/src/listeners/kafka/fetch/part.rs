@@ -5,8 +5,9 @@ use std::ops::Range;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use kafka_protocol::messages::fetch_request::FetchPartition;
+use quire_base::tasks::blocking;
 use quire_protocol::aborted::AbortedTransactions;
-use quire_protocol::batch::{BatchHeader, narrow_bridge};
+use quire_protocol::batch::{BatchHeader, Compactable, narrow_bridge};
 use quire_protocol::frame::{self, FrameHeader};
 use quire_protocol::transaction::IsolationLevel;
 use quire_protocol::{BrokerId, CollectBTree, Offset, TopicPartition, limits};
@@ -73,6 +74,8 @@ pub(super) struct PartitionRead<'a> {
     was_cursor_expired: bool,
     /// Whether any of the batches come from the archive.
     has_archived: bool,
+    /// The log start, if the read begins there in place of a deleted offset.
+    resumed_at: Option<Offset>,
 }
 
 impl<'a> PartitionRead<'a> {
@@ -98,6 +101,7 @@ impl<'a> PartitionRead<'a> {
             download: None,
             was_cursor_expired: false,
             has_archived: false,
+            resumed_at: None,
         }
     }
 
@@ -175,6 +179,12 @@ impl<'a> PartitionRead<'a> {
                     false => self.read_batches(fetch, &mut reading).await,
                 }
                 .map_err(error_code);
+                if !self.batches.is_empty()
+                    && let Some(log_start) = self.resumed_at.take()
+                {
+                    Box::pin(self.remove_deleted_records(log_start)).await;
+                }
+
                 // Retention has passed the position during the read. The next fetch finds that gap, and reports it.
                 let is_overtaken = outcome == Err(errors::OFFSET_OUT_OF_RANGE)
                     && reading.partition.log_start().0 as i64 > self.next;
@@ -215,12 +225,29 @@ impl<'a> PartitionRead<'a> {
             GapOutcome::Unknown => Err(errors::NOT_LEADER_OR_FOLLOWER),
             GapOutcome::Resumes { log_start } => {
                 self.next = log_start.0 as i64;
+                self.resumed_at = Some(log_start);
                 // If more records were deleted meanwhile, the client's next fetch reports them.
                 self.check_readable(fetch, topic, id).map_err(|error| match error {
                     errors::OFFSET_OUT_OF_RANGE => errors::NOT_LEADER_OR_FOLLOWER,
                     other => other,
                 })
             }
+        }
+    }
+
+    /// A trim can end within a batch. The client discards only the records below its own offset, so it would process deleted ones.
+    async fn remove_deleted_records(&mut self, log_start: Offset) {
+        let first = self.batches[0].clone();
+        let kept = blocking(move || {
+            let header = BatchHeader::parse(&first).ok().filter(|header| header.base_offset < log_start)?;
+            let deleted = log_start.since(header.base_offset);
+            Compactable::open(&header, &first)
+                .ok()?
+                .retain(None, |record| u64::from(record.offset_delta) >= deleted)
+        });
+        if let Some(kept) = kept.await {
+            self.len = self.len - self.batches[0].len() + kept.len();
+            self.batches[0] = kept.into();
         }
     }
 
