@@ -86,7 +86,14 @@ fn describe_records(
     // A shift would skip another record each time that the command is run.
     let target = format!("--to {} --forward-only", next.offset.0 + 1);
     let flags = format!("{} --partition {partition} {target} --live --yes", shell_option("--topic", topic));
-    let skip = advise(command!("group reset {}", now.group.summary.name).flags(&flags));
+    let owner = progress.member.and_then(|index| now.group.members.get(index));
+    let skip = match owner.and_then(|member| now.member_details.get(&member.id)) {
+        // A reset does not move such a member.
+        Some(details) if details.has_own_offsets => {
+            format!("store offset {} where the program keeps its offsets, and restart it", next.offset.0 + 1)
+        }
+        _ => advise(command!("group reset {}", now.group.summary.name).flags(&flags)),
+    };
     let describe = |which: &str, record: &ConsumedRecord, todo| Finding {
         weight: Severity::Note,
         what: format!(
@@ -100,7 +107,7 @@ fn describe_records(
     };
     let restart = "clients such as librdkafka commit a record before the program processes it: if the consumer hangs on this record, \
                    restart the consumer, and skip nothing";
-    let last = match progress.member.and_then(|index| now.group.members.get(index)) {
+    let last = match owner {
         Some(member) if commits_after_processing(now, member) => None,
         _ => last.map(|record| describe("last committed", record, restart.to_owned())),
     };

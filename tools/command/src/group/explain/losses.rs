@@ -81,8 +81,11 @@ pub(super) fn check_unknown_starts(now: &Snapshot, findings: &mut Vec<Finding>) 
         let starts = Vec::from_iter(
             partitions().map(|(progress, from, _)| format!("{}={from}", progress.id.partition)),
         );
-        let flags =
-            format!("{} --to {} --forward-only --live", shell_option("--topic", topic), starts.join(","));
+        let flags = format!(
+            "{} --to {} --forward-only --live --yes",
+            shell_option("--topic", topic),
+            starts.join(",")
+        );
         add_finding(
             findings,
             Severity::Note,
