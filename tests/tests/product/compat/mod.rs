@@ -17,6 +17,7 @@ mod level_3;
 mod level_4;
 mod level_5;
 mod level_6;
+mod level_7;
 mod levels;
 mod transactions;
 
@@ -37,10 +38,10 @@ use crate::support::wait_in_sync;
 
 /// Versions that must stay readable. `v1` and `v2` are older than the first release. The releases wrote the others:
 ///
-/// | `v3` | `v4` | `v5` | `v6` | `v7` | `v8` | `v9` |
-/// |---|---|---|---|---|---|---|
-/// | 0.1.0 | 0.1.2 | 0.1.3 | 0.1.4 | 0.1.5 | 0.1.6 | 0.1.1 |
-const VERSIONS: RangeInclusive<u32> = 1..=9;
+/// | `v3` | `v4` | `v5` | `v6` | `v7` | `v8` | `v9` | `v10` |
+/// |---|---|---|---|---|---|---|---|
+/// | 0.1.0 | 0.1.2 | 0.1.3 | 0.1.4 | 0.1.5 | 0.1.6 | 0.1.1 | 0.2.0 |
+const VERSIONS: RangeInclusive<u32> = 1..=10;
 /// Topics with records, named after their sync policy.
 const TOPICS: &[&str] = &["always", "interval"];
 /// An empty topic, whose logs are only markers; since `v2`.
