@@ -133,6 +133,11 @@ impl Connection {
         }
     }
 
+    /// Closes the connection. Its requests fail with a retriable error, and the next request connects again.
+    pub(crate) fn close(&self) {
+        self.wire.close(quinn::VarInt::from_u32(0), b"closed");
+    }
+
     pub(crate) async fn closed(&self) {
         self.wire.closed().await;
     }

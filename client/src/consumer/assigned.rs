@@ -141,7 +141,7 @@ impl AssignedPartitions {
         cursors.all(|cursor| cursor.is_at_or_past_end(cursor.position()))
     }
 
-    fn bound_of(&self, id: TopicPartition) -> StopBound {
+    pub(crate) fn bound_of(&self, id: TopicPartition) -> StopBound {
         let Some(bounds) = &self.bounds else { return StopBound::default() };
         bounds.get(&id).copied().unwrap_or(StopBound { end: Some(Offset::ZERO), ..StopBound::default() })
     }

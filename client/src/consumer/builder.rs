@@ -305,14 +305,6 @@ impl ConsumerOptions {
         if partitions.is_empty() {
             return Err(ConsumeError::InvalidSettings("no partition was given".into()));
         }
-        for (setting, offsets) in [("start_offsets", &self.start_offsets), ("end_offsets", &self.end_offsets)]
-        {
-            if !offsets.is_empty() && !partitions.iter().any(|partition| offsets.contains_key(partition)) {
-                return Err(ConsumeError::InvalidSettings(format!(
-                    "{setting} names none of the chosen partitions"
-                )));
-            }
-        }
         Ok(partitions)
     }
 

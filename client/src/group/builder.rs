@@ -556,10 +556,13 @@ impl GroupConsumerBuilder {
         let (now, retry_timeout) = (Instant::now(), options.retry_timeout);
         let mut assigned = AssignedPartitions::new(client.clone(), reading);
         assigned.monitor().set_backlog(backlog, now + settings.rebalance_timeout);
-        let range = range_ends.map(|RangeEnds { bounds, goals }| {
-            assigned.limit_to(bounds);
-            RangeProgress::new(goals, retry_timeout)
-        });
+        let (range, range_starts) = match range_ends {
+            Some(RangeEnds { starts, bounds, goals }) => {
+                assigned.limit_to(bounds);
+                (Some(RangeProgress::new(goals, retry_timeout)), Arc::new(starts))
+            }
+            None => (None, Arc::default()),
+        };
         let polls = Arc::new(PollTracker::new(now));
         let session = Arc::<LatestSession>::default();
         let (events, event_receiver) = mpsc::unbounded_channel();
@@ -575,6 +578,7 @@ impl GroupConsumerBuilder {
             client,
             coordinator: Arc::clone(&coordinator),
             from: options.from,
+            range_starts,
             isolation: options.isolation,
             time_max: retry_timeout,
         };

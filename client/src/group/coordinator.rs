@@ -186,7 +186,9 @@ impl Coordinator {
                     request::Body::ResetOffsets(_)
                     | request::Body::HoldGroup(_)
                     | request::Body::DismissLosses(_) => Operation::Alter.code(),
-                    request::Body::DeleteGroup(_) => Operation::Delete.code(),
+                    request::Body::DeleteGroup(_) | request::Body::DeleteOffsets(_) => {
+                        Operation::Delete.code()
+                    }
                     _ => 0,
                 };
                 request::Body::FindCoordinator(control::FindCoordinatorRequest {

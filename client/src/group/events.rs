@@ -49,7 +49,12 @@ impl GroupConsumer {
     /// Returns whether other members may have this one's partitions. No record is delivered until the background task
     /// extends the lease or reports the loss.
     pub(super) fn may_be_fenced(&self, now: Instant) -> bool {
-        self.failure.is_none() && self.session_deadline.is_some_and(|deadline| deadline <= now)
+        self.lease_end().is_some_and(|end| end <= now)
+    }
+
+    /// Returns when [`GroupConsumer::may_be_fenced`] becomes true, unless an event extends the lease.
+    pub(super) fn lease_end(&self) -> Option<Instant> {
+        if self.failure.is_some() { None } else { self.session_deadline }
     }
 
     pub(super) fn on_event(&mut self, event: Event) {
@@ -101,13 +106,15 @@ impl GroupConsumer {
     pub(super) fn release(&mut self, incarnation: Incarnation, ids: BTreeSet<TopicPartition>) {
         // The member may have been fenced while the application was busy.
         let is_lost = self.session.has_ended(incarnation, Instant::now());
-        let mut offsets = if is_lost { Offsets::new() } else { self.skip_gaps() };
+        // A member can outlast its lease, as in a failover of the coordinator. The coordinator rejects the commit of a removed member.
+        let can_commit = !self.session.is_replaced(incarnation);
+        let mut offsets = if can_commit { self.skip_gaps() } else { Offsets::new() };
         self.revoke(&ids, is_lost);
         // The `on_revoked` listener may have acknowledged more records.
         self.take_acked(&ids);
         self.note_lost_records(&ids);
         let processed = self.processed.extract_if(.., |id, _| ids.contains(id));
-        match self.is_manual || is_lost {
+        match self.is_manual || !can_commit {
             true => processed.for_each(drop),
             false => offsets.extend(processed),
         }

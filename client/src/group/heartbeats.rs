@@ -62,6 +62,13 @@ impl HeartbeatSender {
         self.pings.push(Box::pin(async move { connection.ping().await.ok().map(|()| sent_at) }));
     }
 
+    /// Closes the connection that [`HeartbeatSender::ping`] uses.
+    pub(crate) fn close_connection(&self) {
+        if let Some(connection) = &*lock(&self.confirmed) {
+            connection.close();
+        }
+    }
+
     /// Waits for the membership's next input. Cancel-safe.
     pub(crate) async fn next_input(&mut self) -> Input {
         let confirmed = lock(&self.confirmed).clone();

@@ -8,7 +8,7 @@ use std::time::Instant;
 use quire_protocol::{CollectBTree, Offset, TopicPartition};
 use tokio::sync::oneshot;
 
-use crate::consumer::{ConsumeError, ConsumerStats, PartitionReader, ReadPosition};
+use crate::consumer::{ConsumeError, ConsumerStats, PartitionProgress, PartitionReader, ReadPosition};
 use crate::error::Error;
 
 use super::GroupConsumer;
@@ -89,6 +89,11 @@ impl Member {
         self.consumer.may_be_fenced(now)
     }
 
+    /// Returns when [`Member::may_be_fenced`] becomes true, unless an event extends the lease. No event reports that time.
+    pub(crate) fn lease_end(&self) -> Option<Instant> {
+        self.consumer.lease_end()
+    }
+
     /// Loses all partitions after [`MemberEvent::SessionLapsed`], unless the member has a session again. An event follows.
     pub(crate) fn give_up(&mut self) {
         self.consumer.send_command(Command::GiveUp);
@@ -110,7 +115,8 @@ impl Member {
 
     /// Returns the group's lag at the start, in the partitions that the member does not read yet but may get.
     pub(crate) fn backlog(&self) -> u64 {
-        self.consumer.monitor().backlog().iter().map(|it| it.high_watermark.since(it.position)).sum()
+        let lag_of = |it: &PartitionProgress| self.readable_end(it).0.saturating_sub(it.position.0);
+        self.consumer.monitor().backlog().iter().map(lag_of).sum()
     }
 
     /// Returns a partition that may have new records or an error.
@@ -127,9 +133,15 @@ impl Member {
         self.consumer.assigned.reached(id)
     }
 
-    pub(crate) fn high_watermarks(&self) -> impl Iterator<Item = (TopicPartition, Offset)> + use<> {
+    /// Returns each partition's high watermark, or the end of the member's range if that is lower.
+    pub(crate) fn readable_ends(&self) -> impl Iterator<Item = (TopicPartition, Offset)> {
         let progress = self.consumer.assigned.partition_progress();
-        progress.into_iter().map(|partition| (partition.id, partition.high_watermark))
+        progress.into_iter().map(|partition| (partition.id, self.readable_end(&partition)))
+    }
+
+    fn readable_end(&self, partition: &PartitionProgress) -> Offset {
+        let range_end = self.consumer.assigned.bound_of(partition.id).end;
+        range_end.map_or(partition.high_watermark, |end| end.min(partition.high_watermark))
     }
 
     /// Moves the partition to a valid position after a truncation or an offset out of range.
@@ -170,5 +182,40 @@ impl Drop for Member {
         for id in assigned.ids().collect::<Vec<_>>() {
             assigned.remove(id);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::consumer::StopBound;
+    use crate::fixtures::{partition_to_read, test_partition};
+    use crate::group::tests::test_consumer;
+
+    impl Member {
+        /// Returns a member whose next event assigns partition 0, which has three records. The function sets the end of its lease.
+        pub(crate) fn with_records() -> (Member, impl Fn(Instant)) {
+            let (mut consumer, id) = (test_consumer(true), test_partition(0));
+            let (events, receiver) = tokio::sync::mpsc::unbounded_channel();
+            consumer.events = receiver;
+            let topic = consumer.assigned.topic_of(id).expect("it is assigned");
+            events.send(Event::Take(0, vec![partition_to_read(topic, 0, 0)])).expect("the member lives");
+            consumer.assigned.receive(id, 0, 1, |_| true);
+            (Member::new(consumer), move |end| {
+                events.send(Event::SessionDeadline(Some(end))).expect("the member lives")
+            })
+        }
+    }
+
+    #[tokio::test]
+    async fn records_beyond_the_range_are_no_lag() {
+        let (mut consumer, id) = (test_consumer(true), test_partition(0));
+        let topic = Arc::clone(consumer.assigned.topic_of(id).expect("it is assigned"));
+        [0, 1].into_iter().for_each(|partition| consumer.assigned.remove(test_partition(partition)));
+        consumer.assigned.limit_to([(id, StopBound { end: Some(Offset(4)), ..StopBound::default() })].into());
+        consumer.assigned.add(&[partition_to_read(&topic, 0, 0)]);
+        assert_eq!(Vec::from_iter(Member::new(consumer).readable_ends()), [(id, Offset(4))]);
     }
 }

@@ -78,7 +78,8 @@ pub struct GroupPartition {
     pub topic: Arc<str>,
     /// The topic's id and the partition's number.
     pub id: TopicPartition,
-    /// Whether the partition was lost, not revoked: the member was fenced, and others may have read it.
+    /// Whether the partition was lost, not revoked: others may have read it, because the member was fenced or has had no response from
+    /// its coordinator for a whole grace.
     pub is_lost: bool,
 }
 

@@ -62,6 +62,8 @@ pub(super) struct StartOffsetLookup {
     pub coordinator: Arc<Coordinator>,
     /// Where the group starts in partitions without a committed offset.
     pub from: Position,
+    /// The starts of the member's range, which replace `from`.
+    pub range_starts: Arc<BTreeMap<TopicPartition, Offset>>,
     pub isolation: IsolationLevel,
     /// The timeout of each request, including retries.
     pub time_max: Duration,
@@ -133,7 +135,23 @@ impl StartOffsetLookup {
     }
 
     async fn committed_offsets(&self, partitions: &Partitions) -> Result<CommittedOffsets, Error> {
-        fetch_committed(&self.coordinator, self.time_max, partitions.keys().copied().collect()).await
+        let ids = partitions.keys().copied().collect();
+        let mut committed = fetch_committed(&self.coordinator, self.time_max, ids).await?;
+        self.ignore_resets_before_range(&mut committed);
+        Ok(committed)
+    }
+
+    /// Removes the resets to the log start, because the log may start before the member's range.
+    fn ignore_resets_before_range(&self, committed: &mut CommittedOffsets) {
+        committed.retain(|id, stored| !(stored.is_log_start && self.range_starts.contains_key(id)));
+    }
+
+    /// Returns the position to look up at the partition's leader.
+    fn position_to_list(&self, id: TopicPartition, committed: &CommittedOffsets) -> Position {
+        match committed.get(&id) {
+            Some(stored) => stored.position_to_list(),
+            None => self.range_starts.get(&id).copied().map_or(self.from, Position::Offset),
+        }
     }
 
     /// Looks up the start offsets for the partitions of one topic.
@@ -144,9 +162,7 @@ impl StartOffsetLookup {
         committed: Arc<CommittedOffsets>,
     ) -> Result<Vec<PartitionToRead>, LookupError> {
         let Some(name) = partitions.values().next() else { return Ok(Vec::new()) };
-        let position = |id: &TopicPartition| {
-            (id.partition, committed.get(id).map_or(self.from, CommittedOffset::position_to_list))
-        };
+        let position = |id: &TopicPartition| (id.partition, self.position_to_list(*id, &committed));
         let asked: Vec<_> = partitions.keys().map(position).collect();
         // A partition without a leader delays no other.
         let waiting = RetryLimits { time_max: self.time_max, partial_after: Some(UNAVAILABLE_WAIT_MAX) };
@@ -310,6 +326,33 @@ mod tests {
 
     fn test_partition(topic: u8) -> TopicPartition {
         TopicPartition { topic: TopicId([topic; 16]), partition: PartitionIndex(0) }
+    }
+
+    #[tokio::test]
+    async fn partition_of_a_range_starts_where_the_range_was_resolved() {
+        let client = Client::unconnected();
+        let lookup = StartOffsetLookup {
+            runtime: Handle::current(),
+            coordinator: Arc::new(Coordinator::new(client.clone(), "g".into())),
+            client,
+            from: Position::BeforeEnd(100),
+            range_starts: Arc::new([1, 2, 3].map(|topic| (test_partition(topic), Offset(40))).into()),
+            isolation: IsolationLevel::ReadCommitted,
+            time_max: Duration::ZERO,
+        };
+        let reset = CommittedOffset { is_log_start: true, ..by_kafka_client(0) };
+        let mut committed = [
+            (test_partition(2), reset),
+            (test_partition(3), by_kafka_client(45)),
+            (test_partition(4), reset),
+        ]
+        .into();
+
+        lookup.ignore_resets_before_range(&mut committed);
+        let positions =
+            [1, 2, 3, 4, 5].map(|topic| lookup.position_to_list(test_partition(topic), &committed));
+        let start = Position::Offset(Offset(40));
+        assert_eq!(positions, [start, start, Position::End, Position::End, lookup.from]);
     }
 
     /// The leaders of the first topic may be unavailable for a minute.

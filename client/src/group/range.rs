@@ -3,9 +3,14 @@
 //! The member looks up each partition's end before it joins, and reads no further. It ends once the *group* has committed every partition
 //! up to its end. The member's own partitions would not do: another member may crash, or a partition may be on its way to this member.
 //!
-//! An end can depend on the time of its lookup, so members can differ. Two members could then wait for each other, each for an offset that
-//! the other does not read. A member therefore looks the ends up twice: it waits for the first ones, its *goals*, and reads to the second
-//! ones. The earliest goals are then within the reach of every member.
+//! An end such as `Position::End` moves with the log, so two members can find different ends. Each could then wait forever for an offset
+//! that the other does not read. To prevent that, a member looks up the ends twice:
+//!
+//! - The first lookup gives the member's *goals*: the offsets that the group must commit before the member ends.
+//! - The second lookup gives the member's *bounds*: the offsets at which the member stops reading.
+//!
+//! The first member to finish its first lookup does so before any member starts its second. Every member therefore reads at least to that
+//! member's goals, so that member ends, and the others get its partitions.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -34,6 +39,8 @@ const DROP_WAIT_MAX: Duration = Duration::from_secs(10);
 /// The offsets of a range.
 #[derive(Debug, Clone, Default)]
 pub(super) struct RangeEnds {
+    /// Where partitions without a committed offset start. A later lookup of `from` could find a later offset, and skip records.
+    pub starts: BTreeMap<TopicPartition, Offset>,
     /// Where the member stops reading. It reads no other partitions.
     pub bounds: BTreeMap<TopicPartition, StopBound>,
     /// The offsets that the group must commit. Empty ranges have none.
@@ -66,6 +73,7 @@ pub(super) async fn resolve(
         let (topic, plans) = options.plan(coordinator.client()).await?;
         for plan in plans {
             let id = topic.partition(plan.partition);
+            // A group that was reset to the log start begins at `from`, as a new group does.
             let committed = committed.get(&id).filter(|stored| !stored.is_log_start);
             check_start(
                 coordinator.group(),
@@ -74,6 +82,10 @@ pub(super) async fn resolve(
                 options.from,
                 committed.map(|it| it.reached.offset),
             )?;
+            // `Beginning` follows retention, as it does without a group.
+            if options.from != Position::Beginning {
+                ends.starts.insert(id, plan.position);
+            }
             if plan.position < end_of(&plan) {
                 ends.goals.insert(id, end_of(&plan));
             }
@@ -110,7 +122,8 @@ fn check_start(
     let has_fixed_start = matches!(from, Position::Offset(_) | Position::Timestamp(_));
     let (side, offset) = match committed {
         _ if committed > end_of(plan) => ("after `until`", end_of(plan)),
-        _ if has_fixed_start && (plan.log_start..plan.position).contains(&committed) => {
+        // A member whose committed offset was deleted continues at the log start.
+        _ if has_fixed_start && committed.max(plan.log_start) < plan.position => {
             ("before `from`", plan.position)
         }
         _ => return Ok(()),
@@ -191,6 +204,27 @@ mod tests {
     use super::*;
     use crate::fixtures::{partition_to_read, test_partition};
     use crate::group::tests::test_consumer;
+
+    #[test]
+    fn group_that_would_continue_before_the_range_is_refused() {
+        let topic = crate::metadata::tests::led_by(7, &[None]);
+        let is_accepted = |log_start, committed| {
+            let plan = ReadPlan {
+                partition: test_partition(0).partition,
+                start: None,
+                position: Offset(100),
+                bound: StopBound { end: Some(Offset(200)), ..StopBound::default() },
+                log_start: Offset(log_start),
+                high_watermark: Offset(300),
+                deleted: None,
+            };
+            check_start("g", &topic, &plan, Position::Offset(Offset(100)), Some(Offset(committed))).is_ok()
+        };
+
+        let accepted = [10, 50, 99, 100, 200, 201].map(|committed| is_accepted(50, committed));
+        assert_eq!(accepted, [false, false, false, true, true, false]);
+        assert!(is_accepted(100, 10), "the log has no record before the range");
+    }
 
     #[tokio::test]
     async fn stream_ends_without_committing_the_records_that_are_not_dropped_in_time() {

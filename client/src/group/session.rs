@@ -17,6 +17,11 @@ impl LatestSession {
         *lock(&self.0) = (incarnation, deadline);
     }
 
+    /// Returns whether the member has lost the partitions of this incarnation for certain.
+    pub(super) fn is_replaced(&self, incarnation: Incarnation) -> bool {
+        lock(&self.0).0 > incarnation
+    }
+
     /// Returns whether other members may have the partitions of this incarnation.
     pub(super) fn has_ended(&self, incarnation: Incarnation, now: Instant) -> bool {
         let (latest, deadline) = *lock(&self.0);

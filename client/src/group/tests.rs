@@ -223,6 +223,22 @@ async fn revocation_ends_an_open_batch_unless_the_member_is_paused() {
 }
 
 #[tokio::test]
+async fn revocation_after_the_lease_commits_unless_the_member_was_fenced() {
+    for (incarnation, expected) in [(0, test_offsets(&[(0, 2)])), (1, Offsets::new())] {
+        let (mut consumer, _records) = streaming_consumer();
+        let (commands, mut commanded) = mpsc::unbounded_channel();
+        consumer.commands = Some(commands);
+        consumer.session.publish(incarnation, Some(Instant::now()));
+
+        consumer.release(0, [test_partition(0)].collect_set());
+        let Ok(Command::Released(_, _, offsets)) = commanded.try_recv() else {
+            panic!("nothing was released")
+        };
+        assert_eq!(offsets, expected);
+    }
+}
+
+#[tokio::test]
 async fn fenced_member_returns_no_open_batch() {
     let (mut consumer, _events) = consumer_with_open_batch();
     consumer.session.publish(1, None);

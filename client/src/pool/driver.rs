@@ -111,8 +111,9 @@ impl Driver {
             now = Instant::now();
         }
         if self.member.may_be_fenced(now) {
-            // A handler must not run beside the partition's next owner, and a shutdown must not wait for the end of an outage.
-            if self.has_lapsed && (self.is_stopping || self.jobs.has_running()) {
+            self.interrupt_jobs(context, now);
+            // A shutdown must not wait for the end of an outage.
+            if self.has_lapsed && self.is_stopping {
                 self.has_lapsed = false;
                 self.member.give_up();
             }
@@ -158,6 +159,19 @@ impl Driver {
         Poll::Pending
     }
 
+    /// Cancels the running handlers, because they must not run beside a partition's next owner. Their records run again if the member
+    /// keeps its partitions. A handler that was only paused would keep its locks, and its timeouts would expire.
+    fn interrupt_jobs(&mut self, context: &mut Context<'_>, now: Instant) {
+        self.jobs.cancel_all();
+        while let Some((job, end)) = self.jobs.try_join_next() {
+            self.on_job_end(now, job, end);
+        }
+        self.publish_counts();
+        if self.jobs.poll_ended(context) {
+            context.waker().wake_by_ref();
+        }
+    }
+
     fn stop_at_end_of_range(&mut self, context: &mut Context<'_>, now: Instant) {
         if self.is_stopping || self.scheduler.counts().records > 0 || !self.member.has_read_range() {
             return;
@@ -178,9 +192,10 @@ impl Driver {
         self.execute_actions();
     }
 
-    /// Returns whether the scheduler's deadline has passed.
+    /// Returns whether the scheduler's deadline or the end of the member's lease has passed.
     fn poll_timer(&mut self, context: &mut Context<'_>) -> bool {
-        let Some(deadline) = self.scheduler.deadline() else { return false };
+        let deadlines = [self.scheduler.deadline(), self.member.lease_end()];
+        let Some(deadline) = deadlines.into_iter().flatten().min() else { return false };
         if self.timer.deadline() != deadline.into() {
             self.timer.as_mut().reset(deadline.into());
         }
@@ -237,7 +252,7 @@ impl Driver {
             }
             Some(JobEnd::Suspended { done, attempt }) => {
                 let job = self.scheduler.on_job_suspended(&job, done);
-                if self.scheduler.is_cancelled(job.assignment) {
+                if self.scheduler.is_cancelled(job.assignment) || self.member.may_be_fenced(now) {
                     drop(attempt);
                     self.scheduler.on_job_cancelled(&job);
                 } else {
@@ -375,7 +390,7 @@ impl Driver {
         let is_behind = |(id, end): &(TopicPartition, Offset)| {
             self.member.reached(*id).is_some_and(|at| at.offset < *end)
         };
-        let behind = self.member.high_watermarks().filter(is_behind).map(|(id, _)| id).collect_set();
+        let behind = self.member.readable_ends().filter(is_behind).map(|(id, _)| id).collect_set();
         let has_backlog =
             |assignment| self.assignments.get(&assignment).is_some_and(|id| behind.contains(id));
         let limit = self.scheduler.limit_behind_idle_workers(has_backlog);
@@ -413,11 +428,11 @@ impl Driver {
     }
 
     fn publish_lag(&self) {
-        let lag_of = |(id, high_watermark): (TopicPartition, Offset)| {
+        let lag_of = |(id, end): (TopicPartition, Offset)| {
             let position = self.scheduler.committable(self.partitions.get(&id)?.assignment)?;
-            Some(high_watermark.0.saturating_sub(position.offset.0))
+            Some(end.0.saturating_sub(position.offset.0))
         };
-        let lag = self.member.high_watermarks().filter_map(lag_of).sum::<u64>() + self.member.backlog();
+        let lag = self.member.readable_ends().filter_map(lag_of).sum::<u64>() + self.member.backlog();
         self.handle.update_stats(|stats| stats.lag = lag);
     }
 }
@@ -440,8 +455,8 @@ impl<W, T: Send + 'static> Tasks<W, T> {
         self.work.insert(task.id(), (assignment, task, work));
     }
 
-    fn has_running(&self) -> bool {
-        self.work.values().any(|(_, task, _)| !task.is_finished())
+    fn cancel_all(&mut self) {
+        self.running.abort_all();
     }
 
     fn cancel(&self, assignment: AssignmentId) {
@@ -468,5 +483,58 @@ impl<W, T: Send + 'static> Tasks<W, T> {
         };
         let (_, _, work) = self.work.remove(&id).expect("every task is listed");
         Some((work, output))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use tokio::sync::{mpsc, oneshot};
+    use tokio::time::timeout;
+
+    use super::*;
+    use crate::client::Client;
+    use crate::pool::scheduler::Limits;
+    use crate::pool::{Attempt, job_factory};
+    use crate::retry::{Backoff, Jitter};
+
+    const HOUR: Duration = Duration::from_secs(3600);
+    const TIMEOUT: Duration = Duration::from_secs(30);
+
+    #[tokio::test]
+    async fn handler_is_cancelled_when_the_lease_ends_and_repeats_its_attempt_with_the_next_lease() {
+        let (member, set_lease_end) = Member::with_records();
+        let (started, mut starts) = mpsc::unbounded_channel();
+        let handler = async move |attempt: Attempt| {
+            let (_running, stopped) = oneshot::channel::<()>();
+            started.send((attempt.offset, attempt.number(), stopped))?;
+            std::future::pending().await
+        };
+        let backoff = Backoff { first: HOUR, longest: HOUR };
+        let limits =
+            Limits { workers: 1, records: 9, bytes: 1 << 20, attempts: 1, backoff, drain_timeout: HOUR };
+        let scheduler = Scheduler::new(limits, Jitter::from_seed(1));
+        let (dead_letters, handle) =
+            (DeadLetterWriter::new(&Client::unconnected(), "dead"), PoolHandle::new());
+        tokio::spawn(
+            Driver::new(member, scheduler, job_factory(handler, HOUR), dead_letters, handle.clone()).run(),
+        );
+
+        for _ in 0..2 {
+            set_lease_end(Instant::now() + HOUR);
+            let (offset, number, stopped) =
+                timeout(TIMEOUT, starts.recv()).await.expect("in time").expect("a start");
+            assert_eq!((offset, number), (Offset(0), 1));
+
+            set_lease_end(Instant::now() + Duration::from_millis(20));
+            timeout(TIMEOUT, stopped).await.expect("in time").expect_err("the handler is dropped");
+            assert!(
+                timeout(Duration::from_millis(50), starts.recv()).await.is_err(),
+                "no handler starts without a lease"
+            );
+        }
+        let stats = handle.stats();
+        assert_eq!((stats.retried, stats.dead, stats.lost_partitions, stats.partitions), (0, 0, 0, 1));
     }
 }

@@ -110,7 +110,7 @@ pub struct PoolStats {
     pub partitions: usize,
     /// Offsets from the oldest unfinished record to the last known high watermark, over those partitions. Updated every commit
     /// interval. A pool that has just started has [its group's lag](crate::GroupConsumer::lag). A member of a share group counts the
-    /// unfinished records of its partitions, also those of other members.
+    /// unfinished records of its partitions, also those of other members. Offsets beyond a pool's range do not count.
     pub lag: u64,
     /// Partitions that were given up with a started record unfinished, so that their next member repeats records. A member of a share
     /// group counts the handlers that its shutdown cancelled.

@@ -163,7 +163,7 @@ impl MemberTask {
                 self.heartbeats.send(*request);
             }
             // The member needs no lease, because its locks protect its records.
-            Action::Ping | Action::Lapse => {}
+            Action::Ping | Action::Reconnect | Action::Lapse => {}
             Action::Take(incarnation, partitions) => {
                 let taken = partitions.keys().copied().collect_set();
                 self.assigned.extend(partitions);

@@ -193,12 +193,6 @@ async fn setting_that_cannot_take_effect_fails_the_start_by_its_name() {
     {
         refusals.push((setting, group.build().expect_err(setting).to_string()));
     }
-    for (setting, consumer) in
-        [("start_offsets", plain().start_offsets(first)), ("end_offsets", plain().end_offsets(first))]
-    {
-        let error = consumer.partitions([partition(1)]).build().await.expect_err(setting);
-        refusals.push((setting, error.to_string()));
-    }
     for (setting, producer) in
         [("acks", client.producer().acks(Acks::None)), ("idempotent", client.producer().idempotent(false))]
     {
@@ -210,4 +204,14 @@ async fn setting_that_cannot_take_effect_fails_the_start_by_its_name() {
     for (setting, message) in refusals {
         assert!(message.contains(setting), "{setting}: {message}");
     }
+}
+
+/// A program passes all of its checkpoints, and a chosen partition may have none yet.
+#[tokio::test(flavor = "multi_thread")]
+async fn offsets_need_not_name_a_chosen_partition() {
+    let rig = TestBroker::with_topic("t", 2).await;
+    let first = [(partition(0), Offset(0))];
+    let second = || rig.client().consumer().topic("t").partitions([partition(1)]);
+    second().start_offsets(first).build().await.expect("it starts at `from`");
+    second().end_offsets(first).build().await.expect("it stops at `until`");
 }

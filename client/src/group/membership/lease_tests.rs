@@ -62,6 +62,32 @@ fn pings_extend_the_lease_while_a_heartbeat_is_slow_but_not_beyond_the_session()
 }
 
 #[test]
+fn a_silent_connection_is_replaced_when_one_grace_of_the_session_is_left() {
+    let mut member = reading("");
+    assert!(is_heartbeat(&member.advance_ms(1000)));
+    assert_eq!(member.advance_ms(250), [Action::Ping]);
+    assert_eq!(member.membership.deadline(), Some(member.now + Duration::from_millis(4750)));
+    assert_eq!(member.advance_ms(4749), []);
+    assert_eq!(member.advance_ms(1), [Action::Reconnect]);
+
+    member.handle(error_response(ErrorCode::Unavailable));
+    assert!(is_heartbeat(&member.handle(Input::Disconnected)));
+    assert_eq!(member.handle(heartbeat_response(1, None)), []);
+    assert_eq!((lease_ms(&member), member.membership.incarnation()), (2000, 0));
+}
+
+#[test]
+fn a_connection_whose_ping_is_answered_late_is_kept() {
+    let mut member = reading("");
+    member.advance_ms(1000);
+    assert_eq!(member.advance_ms(250), [Action::Ping]);
+    let sent_at = member.now;
+    member.advance_ms(4000);
+    assert_eq!(member.handle(Input::Pong(sent_at)), [Action::Ping]);
+    assert_eq!(member.advance_ms(1999), []);
+}
+
+#[test]
 fn a_member_reconnects_at_once_and_retries_often() {
     let mut member = reading("");
     assert!(is_heartbeat(&member.handle(Input::Disconnected)));

@@ -123,6 +123,8 @@ pub(crate) enum Action {
     Heartbeat(Box<GroupHeartbeatRequest>),
     /// Ping the broker over the connection of the last successful heartbeat, unless a later heartbeat has used another connection.
     Ping,
+    /// Close the connection of the unanswered [`Action::Ping`]. The heartbeat in flight then fails, and the next uses a new connection.
+    Reconnect,
     /// The session has ended unconfirmed, so others may have the partitions. The member waits for the coordinator.
     Lapse,
     /// Stop reading these partitions, and commit their processed records.
@@ -197,6 +199,8 @@ struct Session {
     grace_ends_at: Option<Instant>,
     /// When to ping, unless a heartbeat succeeds first.
     ping_at: Option<Instant>,
+    /// When to replace the connection, unless its ping is answered or a heartbeat succeeds first.
+    reconnect_at: Option<Instant>,
     /// Whether the last heartbeat failed, so that the next one repeats the subscription and the owned partitions.
     must_resend: bool,
     /// Whether partitions were given up since the last heartbeat.
@@ -252,6 +256,16 @@ impl Session {
         let ends_at = (sent_at + grace).max(self.grace_ends_at.unwrap_or(sent_at));
         // The next heartbeat is due after half of the grace. A ping follows only if its response is slow, as with a slow disk.
         (self.grace_ends_at, self.ping_at) = (Some(ends_at), Some(ends_at - grace * 3 / 8));
+        self.reconnect_at = None;
+    }
+
+    /// Plans to replace the connection if the ping that is sent now gets no response, as when a NAT has dropped the connection.
+    ///
+    /// Closing a connection starts the coordinator's grace. The member therefore waits until only one grace of its session is left: the
+    /// close then cannot bring its removal forward, even if the broker is only slow.
+    fn plan_reconnect(&mut self, now: Instant, grace: Option<Duration>) {
+        self.reconnect_at =
+            grace.map(|grace| now + grace.max(self.ends_at.saturating_duration_since(now + grace)));
     }
 
     fn is_releasing(&self) -> bool {
@@ -350,7 +364,10 @@ impl Membership {
             State::Joining => due,
             State::Member(session) => {
                 let lapse = (!session.has_lapsed).then_some(session.ends_at);
-                [due, session.ping_at, lapse, Some(session.deadline())].into_iter().flatten().min()
+                [due, session.ping_at, session.reconnect_at, lapse, Some(session.deadline())]
+                    .into_iter()
+                    .flatten()
+                    .min()
             }
             State::Away | State::Failed(_) => None,
         }
@@ -423,7 +440,10 @@ impl Membership {
                 session.has_lapsed = true;
                 actions.push(Action::Lapse);
             } else if session.ping_at.take_if(|at| *at <= now).is_some() {
+                session.plan_reconnect(now, self.settings.grace());
                 actions.push(Action::Ping);
+            } else if session.reconnect_at.take_if(|at| *at <= now).is_some() {
+                actions.push(Action::Reconnect);
             }
         }
         self.heartbeat_if_due(now, &mut actions);
@@ -480,6 +500,7 @@ impl Membership {
             expires_at,
             grace_ends_at,
             ping_at: None,
+            reconnect_at: None,
             must_resend: false,
             has_changed,
             assigned,

@@ -195,6 +195,8 @@ impl Task {
 
     fn on_command(&mut self, command: Command) {
         match command {
+            // The member has lost these partitions since, so it must not commit their offsets under its next epoch.
+            Command::Released(incarnation, ..) if incarnation != self.membership.incarnation() => {}
             Command::Released(incarnation, partitions, offsets) => {
                 let until = Instant::now() + self.options.retry_timeout;
                 self.commits.enqueue(offsets, Some(CommitWaiter::Release { incarnation, partitions, until }));
@@ -227,6 +229,7 @@ impl Task {
             match action {
                 Action::Heartbeat(request) => self.heartbeats.send(*request),
                 Action::Ping => self.heartbeats.ping(),
+                Action::Reconnect => self.heartbeats.close_connection(),
                 Action::Lapse => {
                     tracing::warn!(
                         target: RETRIES_TARGET,
@@ -448,6 +451,7 @@ impl Task {
                     // The member is about to leave.
                     Action::Heartbeat(_)
                     | Action::Ping
+                    | Action::Reconnect
                     | Action::Lapse
                     | Action::Release(..)
                     | Action::Take(..) => {}

@@ -68,6 +68,7 @@ impl TaskFixture {
                 coordinator: Arc::new(Coordinator::new(client.clone(), "g".into())),
                 client,
                 from: options.from,
+                range_starts: Arc::default(),
                 isolation: options.isolation,
                 time_max: options.retry_timeout,
             },

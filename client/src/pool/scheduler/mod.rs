@@ -332,8 +332,11 @@ impl Scheduler {
         }
     }
 
-    /// Handles a job that ended after [`Action::Cancel`], without a report.
+    /// Handles a job that ended without a report. Unless [`Action::Cancel`] has ended it, its records run again as the same attempt.
     pub(super) fn on_job_cancelled(&mut self, job: &Job) {
+        if !self.is_cancelled(job.assignment) {
+            self.apply_progress(job, 0, 0);
+        }
         self.free_worker(job.assignment);
     }
 
