@@ -105,7 +105,8 @@ fn modules_import_only_lower_layers() {
 /// The handlers that may reach the controller or a coordinator directly. They record the change, or make none for a client.
 const AUDITING_HANDLERS: &[(&str, &[&str])] = &[
     (".propose(", &["audit/mod.rs", "topics.rs", "login.rs", "users.rs"]),
-    ("coordinators.send", &["groups.rs"]),
+    // `groups.rs` records what it sends through `kept_positions.rs`.
+    ("coordinators.send", &["groups.rs", "kept_positions.rs", "group_gaps/mod.rs"]),
 ];
 
 #[test]

@@ -103,10 +103,28 @@ async fn exercise_cluster(broker: &Broker) -> Result<Client> {
             .await?
             .await?;
     }
+    lose_a_record(&client).await?;
     let kafka = broker.kafka_address().context("no Kafka listener")?;
     let listener = HostPort { host: kafka.ip().to_string(), port: kafka.port() };
     KafkaProbe::default().look(&listener).await.map_err(anyhow::Error::msg)?;
     Ok(client)
+}
+
+/// Deletes a record that the group `audit` has not read, and lets the group pass it.
+async fn lose_a_record(client: &Client) -> Result<()> {
+    let admin = client.admin();
+    admin.create_topic(NewTopic::new("trimmed").partitions(1)).await?;
+    for value in ["lost", "kept"] {
+        client.producer().build().send("trimmed", Record::new("key", value)).await?;
+    }
+    let topic = admin.describe_topic_metadata("trimmed").await?.id;
+    let id = TopicPartition { topic, partition: PartitionIndex(0) };
+    admin.reset_group("audit", &[(id, Offset::ZERO)].into(), &[].into()).await?;
+    admin.trim_topic("trimmed", [(id.partition, Offset(1))]).await?;
+
+    let mut consumer = client.consumer().group("audit").topics(["trimmed"]).build()?;
+    while consumer.next().await.is_err() {}
+    Ok(consumer.leave().await?)
 }
 
 /// Starts a standalone broker that mirrors the topics of `source`, which `client` administers. Its archive loses its bucket.

@@ -19,6 +19,9 @@ fn a_loss_is_shown_until_it_is_dismissed() {
     for reader in ["--group billing", "--share-group mailers", "--group retired"] {
         dev.home.stdout(&words(&format!("consume orders {reader} -n 1")));
     }
+    // A share partition that is still loaded would store its loss at the trim.
+    let dev = Dev::start_in(dev.stop().0, &[]);
+    dev.home.wait_for_coordinators("group");
     dev.home.stdout(&words("topic trim orders --before 8 --yes"));
     dev.home.stdout(&words("cluster status"));
 
@@ -56,7 +59,7 @@ fn removed_tombstones_are_a_loss_only_for_a_group_that_was_reading() {
     let dev = Dev::start();
     let home = &dev.home;
     let settings =
-        "-c cleanup.policy=compact -c delete.retention.ms=1 -c segment.ms=1 -c min.cleanable.dirty.ratio=0";
+        "-c cleanup.policy=compact -c delete.retention.ms=1 -c segment.ms=1s -c min.cleanable.dirty.ratio=0";
     home.stdout(&words(&format!("topic create users --partitions 1 {settings}")));
     home.run_with_stdin(&words("produce users -k ="), "ann=active\nbob=active\ncy=active\n");
     home.stdout(&words("consume users --group cache --no-follow"));

@@ -203,7 +203,7 @@ async fn features_show_the_level_that_the_cluster_uses() -> Result<()> {
     for response in [before, after] {
         assert_eq!(
             Vec::from_iter(response.finalized_features.iter().map(|it| it.max_version_level)),
-            [1, 6, 2, 2]
+            [1, 7, 2, 2]
         );
     }
     Ok(())

@@ -102,7 +102,7 @@ pub(super) fn record_values(data: &PartitionData) -> Result<Vec<String>> {
     while !records.is_empty() {
         let header = BatchHeader::parse(&records)?;
         let batch = records.split_to(header.len);
-        ensure!(BatchHeader::check(&batch).is_ok(), "a batch arrived damaged");
+        ensure!(BatchHeader::check_stored(&batch).is_ok(), "a batch arrived damaged");
         for record in Records::open(&header, &batch)? {
             values.push(String::from_utf8(record?.value.unwrap_or_default().to_vec())?);
         }

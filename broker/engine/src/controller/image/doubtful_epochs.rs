@@ -19,7 +19,7 @@ use super::Partition;
 /// The doubtful epochs of one partition. An empty range means no doubt.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct DoubtfulEpochs {
-    /// The epochs that the leader's log, and so the ISR, may lack. They end when all replicas are in sync, and so have nothing left to drop.
+    /// The epochs that the ISR may lack. They end when all replicas are in sync, and so have nothing left to drop.
     pub in_sync: Range<LeaderEpoch>,
     /// The epochs that each eligible replica may lack. A replica passes its doubt to the ISR when it is elected.
     pub eligible: Vec<(BrokerId, Range<LeaderEpoch>)>,
