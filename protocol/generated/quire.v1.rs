@@ -2039,6 +2039,8 @@ pub struct GroupSummary {
     pub is_share_group: bool,
     #[prost(message, optional, tag = "7")]
     pub pause: ::core::option::Option<GroupPause>,
+    #[prost(bool, tag = "8")]
+    pub has_losses: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GroupPause {

@@ -290,6 +290,15 @@ impl Admin {
         Ok((groups, share_groups))
     }
 
+    /// Returns the names of the groups with [losses](GroupReport::losses). It omits the groups of a coordinator that does not respond.
+    ///
+    /// # Errors
+    /// If no broker is reachable.
+    pub async fn list_groups_with_losses(&self) -> Result<BTreeSet<String>, Error> {
+        let listed = self.list_groups_by_coordinator(&mut Vec::new()).await?;
+        Ok(listed.into_values().flatten().filter(|it| it.has_losses).map(|it| it.group).collect_set())
+    }
+
     /// Returns the groups of each coordinator that responds, and notes in `unknown` why some may be missing.
     pub(super) fn list_groups_by_coordinator<'a>(
         &'a self,

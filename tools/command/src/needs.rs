@@ -181,7 +181,8 @@ async fn describe_topics<'a>(
                 let mut logs = topic.partitions.iter();
                 let has_records =
                     logs.any(|log| records.count_in(log.partition, log.log_start..log.high_watermark) > 0);
-                if has_records || !is_count_known(&topic) {
+                // A reset also moves a group past the records that were deleted before it read them.
+                if has_records || matches!(removal, Removal::Skip(_)) || !is_count_known(&topic) {
                     found.push((records, topic));
                 }
             }
@@ -229,7 +230,7 @@ async fn snapshot_readers(
 fn describe_unread(removal: Removal<'_>, reader: &Snapshot, records: &Records) -> Option<String> {
     let is_selected =
         |it: &&GroupProgress| it.topic == records.topic && records.has_partition(it.id.partition);
-    let (mut unread, mut unknown) = (0, 0);
+    let (mut unread, mut deleted, mut unknown) = (0, 0, 0);
     for progress in reader.progress.iter().filter(is_selected) {
         let Ok(log) = &progress.log else {
             unknown += 1;
@@ -238,6 +239,9 @@ fn describe_unread(removal: Removal<'_>, reader: &Snapshot, records: &Records) -
         // A share group that has not started a partition may skip its older records anyway.
         let next = progress.committed.unwrap_or(Offset(log.end.0.saturating_sub(log.lag))).max(log.log_start);
         unread += records.count_in(progress.id.partition, next..log.end).min(log.lag);
+        if let (Removal::Skip(_), Some(committed)) = (removal, progress.committed) {
+            deleted += records.count_in(progress.id.partition, committed..log.log_start);
+        }
     }
 
     let (kind, noun) = match reader.share {
@@ -250,7 +254,7 @@ fn describe_unread(removal: Removal<'_>, reader: &Snapshot, records: &Records) -
         Removal::Skip(_) => "would skip",
         Removal::OffsetDeletion(_) => "would lose its offsets, and could then skip",
     };
-    match (unread, unknown) {
+    let warning = match (unread, unknown) {
         (0, 0) => None,
         (_, 0) => Some(format!("{kind} {group} {verb} {} of {topic}", counted(unread, noun))),
         (0, _) => Some(format!(
@@ -258,6 +262,15 @@ fn describe_unread(removal: Removal<'_>, reader: &Snapshot, records: &Records) -
             counted(unknown, "partition")
         )),
         _ => Some(format!("{kind} {group} {verb} at least {} of {topic}", counted(unread, noun))),
+    };
+
+    let gone = || format!("{} that retention or a trim has deleted", counted(deleted, noun));
+    match warning {
+        _ if deleted == 0 => warning,
+        Some(warning) => Some(format!("{warning}, and {}", gone())),
+        None => {
+            Some(format!("{kind} {group} would skip {} from {topic}, and no loss would be stored", gone()))
+        }
     }
 }
 

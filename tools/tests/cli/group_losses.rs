@@ -14,7 +14,8 @@ fn losses(home: &Home, group: &str) -> Vec<Value> {
 
 #[test]
 fn a_loss_is_shown_until_it_is_dismissed() {
-    let dev = Dev::with_partitions("orders", "1");
+    let dev = Dev::start_in(Home::new(), &[]);
+    dev.create_topic("orders", "1");
     dev.home.run_with_stdin(&["produce", "orders"], numbered(0..10).as_str());
     for reader in ["--group billing", "--share-group mailers", "--group retired"] {
         dev.home.stdout(&words(&format!("consume orders {reader} -n 1")));
@@ -44,7 +45,14 @@ fn a_loss_is_shown_until_it_is_dismissed() {
         );
         let (status, _) = home.output(&words("cluster status"), 1);
         assert!(status.contains(&format!("quire group dismiss {group}")), "{status}");
+        let listed = home.stdout(&words("group list"));
+        assert!(listed.contains(&format!("group {group} has lost records")), "{listed}");
     }
+
+    let refusal = home.expect_failure(&words("group delete billing"), 1);
+    assert!(refusal.contains("has lost records"), "{refusal}");
+    let refusal = home.expect_failure(&words("group reset retired --to beginning"), 1);
+    assert!(refusal.contains("7 unread records that retention or a trim has deleted"), "{refusal}");
 
     home.stdout(&words("group dismiss billing"));
     home.stdout(&words("group dismiss billing"));

@@ -46,6 +46,8 @@ pub struct GroupSummary {
     pub topics: BTreeSet<Arc<str>>,
     /// The group's pause, if it has one.
     pub pause: Option<Pause>,
+    /// Whether the group has losses that no operator has dismissed.
+    pub has_losses: bool,
 }
 
 /// A group's committed offsets, for metrics.
@@ -297,6 +299,7 @@ impl Group {
             members: self.member_count(),
             topics: self.subscribed_names(),
             pause: self.pause().cloned(),
+            has_losses: self.losses.values().any(|losses| !losses.open.is_empty()),
         }
     }
 

@@ -212,6 +212,30 @@ impl GroupUpdate<'_> {
         });
     }
 
+    /// Keeps the deleted offsets after a start until the group commits. A group that never commits needs no particular record.
+    pub(super) fn defer_deleted(&mut self, partition: TopicPartition, offsets: Range<Offset>) {
+        if !offsets.is_empty() {
+            self.update_losses(partition, |losses| {
+                losses.deleted = if losses.deleted.end == offsets.start && !losses.deleted.is_empty() {
+                    span(&losses.deleted, &offsets)
+                } else {
+                    offsets
+                };
+            });
+        }
+    }
+
+    /// Stores the loss of the offsets that [`Self::defer_deleted`] has kept before this start.
+    pub(super) fn add_deferred_deleted(&mut self, partition: TopicPartition, start: Offset) {
+        let Some(offsets) = self.state().losses.get(&partition).map(|losses| losses.deleted.clone()) else {
+            return;
+        };
+        if offsets.contains(&start) || offsets.end == start {
+            let records = offsets.end.since(offsets.start);
+            self.add_loss(partition, LossCause::Deleted, offsets, records);
+        }
+    }
+
     /// Stores that compaction has removed tombstones among these offsets. Those that were reported or accepted do not count again.
     pub(super) fn add_removed_tombstones(&mut self, partition: TopicPartition, offsets: Range<Offset>) {
         let now = self.now;

@@ -346,11 +346,14 @@ struct GroupUpdate<'a> {
     created_topics: BTreeSet<TopicId>,
     /// Whether the update commits an offset in a partition that had none.
     has_first_commit: bool,
+    /// Since when the group had been without members before the update.
+    was_empty_since: Option<Timestamp>,
 }
 
 impl<'a> GroupUpdate<'a> {
     fn of(groups: &'a mut Groups, id: &Arc<str>, now: Timestamp) -> GroupUpdate<'a> {
         GroupUpdate {
+            was_empty_since: groups.group(id).and_then(|state| state.record.as_ref()?.empty_since),
             groups,
             id: id.clone(),
             now,

@@ -26,7 +26,7 @@ use quire_protocol::{CollectBTree, Offset, PartitionIndex, Timestamp, TopicId, T
 
 use super::classic::subscription::topic_names;
 use super::log_report::LogBounds;
-use super::records::{CommittedOffset, LossCause, MemberKind, Phase, Record, Start};
+use super::records::{CommittedOffset, LossCause, MemberKind, Phase, Record, Start, StartReader};
 use super::request::Fetcher;
 use super::state::{Group, RECORD_OVERHEAD_BYTES};
 use super::{AddedPartitions, GroupUpdate, Groups, Partitions};
@@ -37,6 +37,8 @@ const COMMIT_DELAY_MAX: Duration = Duration::from_secs(15);
 const SETTLED_STARTS_MAX: usize = 4096;
 /// A topic that is older than this when a member adds it to its subscription was not found by a refresh of the member's metadata.
 const DISCOVERY_TIME_MAX: Duration = Duration::from_secs(60 * 60);
+/// A client finds a new topic that matches its pattern within this time. Kafka's clients refresh their metadata every 5 minutes.
+const PATTERN_REFRESH_TIME_MAX: Duration = Duration::from_secs(10 * 60);
 
 /// How a member has stopped reading a partition.
 #[derive(Debug, Clone, Copy)]
@@ -45,6 +47,8 @@ pub(super) enum Departure {
     Leave,
     /// The member may have crashed a whole session ago.
     Silent,
+    /// A new process has replaced this static member, which was last heard from so long ago.
+    Replaced(Duration),
 }
 
 /// The partitions that a member has got, with the group's positions there.
@@ -70,7 +74,7 @@ pub enum StoredPosition {
 impl Start {
     /// Returns whether a member has fetched this start since it got the partition.
     pub fn has_reader(&self) -> bool {
-        matches!(self, Start::First { reader_session: Some(_), .. } | Start::Unknown { has_reader: true, .. })
+        matches!(self, Start::First { reader: Some(_), .. } | Start::Unknown { has_reader: true, .. })
     }
 }
 
@@ -140,11 +144,8 @@ impl Group {
         match (self.offsets.get(partition), self.starts.get(partition)) {
             // A hold commits the starts of any group, because it moves members by their offsets.
             (Some(committed), _) if committed.is_start && self.hold.is_none() && !self.is_committing() => {
-                let start = Start::First {
-                    offset: committed.offset,
-                    read_until: Timestamp::NONE,
-                    reader_session: None,
-                };
+                let start =
+                    Start::First { offset: committed.offset, read_until: Timestamp::NONE, reader: None };
                 Some(StoredPosition::Start(start))
             }
             (Some(committed), _) => committed.position().map(StoredPosition::Committed),
@@ -158,6 +159,22 @@ impl Group {
     pub(super) fn has_start_in(&self, topic: TopicId) -> bool {
         let at = |index| TopicPartition { topic, partition: PartitionIndex(index) };
         self.starts.range(at(0)..=at(u32::MAX)).next().is_some()
+    }
+
+    /// Returns whether a member ran at this time, and may not have refreshed its metadata since.
+    fn may_have_missed(&self, created_at: Timestamp, empty_since: Option<Timestamp>, now: Timestamp) -> bool {
+        let Some(record) = &self.record else { return false };
+        let last_ran_at = empty_since.unwrap_or(now);
+        if created_at <= record.created_at.max(earlier_by(last_ran_at, PATTERN_REFRESH_TIME_MAX)) {
+            return false;
+        }
+
+        let classic = self.classic().values().map(|member| member.running_since);
+        let mut starts = classic.chain(self.native().members.values().map(|member| member.running_since));
+        match empty_since {
+            Some(empty_since) => created_at <= empty_since,
+            None => starts.any(|since| since.is_some_and(|since| since < created_at)),
+        }
     }
 
     fn session_of(&self, member: &str) -> Option<Duration> {
@@ -197,10 +214,30 @@ impl GroupUpdate<'_> {
         });
         let new = Vec::from_iter(new.filter(|id| topics.has_partition(*id)));
         self.start_new_partitions(new);
+        self.start_successors(added);
+    }
+
+    /// Starts the new topics that replace a deleted topic of the group. The start is no commit, because Kafka's tools expect none there.
+    fn start_successors(&mut self, added: &AddedPartitions) {
+        let state = self.state();
+        let topics = &self.groups.topics;
+        let successors = state.committed_topics().filter_map(|id| topics.topic(topics.successor_of(id)?));
+        let created =
+            successors.filter(|topic| added.get(&topic.id).is_some_and(|it| it.partitions.start == 0));
+        let partitions = created.flat_map(|topic| topic.partitions());
+        let is_missing =
+            |id: &TopicPartition| !state.offsets.contains_key(id) && !state.starts.contains_key(id);
+        for partition in Vec::from_iter(partitions.filter(is_missing)) {
+            self.put_start(
+                partition,
+                Start::First { offset: Offset::ZERO, read_until: Timestamp::NONE, reader: None },
+            );
+        }
     }
 
     /// Returns the topics that a member's new record adds to its subscription, and that were created while the member ran. A pattern
-    /// matches a topic only after its creation, so [`Self::start_added_partitions`] finds no subscriber for it.
+    /// matches a topic only after its creation, so [`Self::start_added_partitions`] finds no subscriber for it. If the member
+    /// has restarted before its pattern matched, the topic was created while its predecessor ran.
     pub(super) fn topics_created_for(&self, record: &Record) -> Vec<TopicId> {
         let state = self.state();
         let (since, names, known): (_, Vec<&str>, BTreeSet<&str>) = match record {
@@ -228,10 +265,12 @@ impl GroupUpdate<'_> {
 
         let added = names.into_iter().filter(|name| !known.contains(name));
         let added = added.filter_map(|name| self.groups.topics.by_name(name));
-        let Some(since) = since.map(|since| since.max(earlier_by(self.now, DISCOVERY_TIME_MAX))) else {
-            return Vec::new();
-        };
-        let created = added.filter(|topic| topic.was_created_empty() && since < topic.created_at);
+        let since = since.map(|since| since.max(earlier_by(self.now, DISCOVERY_TIME_MAX)));
+        let created = added.filter(|topic| {
+            topic.was_created_empty()
+                && (since.is_some_and(|since| since < topic.created_at)
+                    || state.may_have_missed(topic.created_at, self.was_empty_since, self.now))
+        });
         created.map(|topic| topic.id).collect()
     }
 
@@ -251,8 +290,7 @@ impl GroupUpdate<'_> {
             if is_commit {
                 self.commit_start(partition, Offset::ZERO, committed_at);
             } else {
-                let start =
-                    Start::First { offset: Offset::ZERO, read_until: Timestamp::NONE, reader_session: None };
+                let start = Start::First { offset: Offset::ZERO, read_until: Timestamp::NONE, reader: None };
                 self.put_start(partition, start);
             }
         }
@@ -280,20 +318,26 @@ impl GroupUpdate<'_> {
 
         let is_committing = self.state().is_committing();
         let appended_at = log.first_record_age.map(|age| earlier_by(self.now, age));
-        let reader_session = Some(session);
+        let new_reader = StartReader { session, since: self.now };
         let next = match start {
             // The group has had a record and has not committed it, so it is one that never commits.
-            Some(Start::First { offset, read_until, reader_session: None })
+            Some(Start::First { offset, read_until, reader: None })
                 if !is_committing && appended_at.is_some_and(|at| at < read_until) =>
             {
                 Start::Unknown { end: offset, skipped_to: offset, has_reader: true }
             }
-            Some(Start::First { offset, read_until, .. }) => {
+            Some(Start::First { offset, read_until, reader }) => {
+                // A later fetch only shows the program its offsets, and the member may have had the deleted records.
+                match (reader, is_committing) {
+                    (Some(_), _) => {}
+                    (None, true) => self.on_deleted(partition, offset, log),
+                    (None, false) => self.defer_deleted(partition, offset..log.start),
+                }
                 let offset = if resumes_at_log_start { offset.max(log.start) } else { offset };
-                Start::First { offset, read_until, reader_session }
+                Start::First { offset, read_until, reader: Some(reader.unwrap_or(new_reader)) }
             }
             _ if log.start >= log.end => {
-                Start::First { offset: log.start, read_until: Timestamp::NONE, reader_session }
+                Start::First { offset: log.start, read_until: Timestamp::NONE, reader: Some(new_reader) }
             }
             Some(Start::Unknown { end, skipped_to, .. }) => {
                 Start::Unknown { end, skipped_to, has_reader: true }
@@ -386,10 +430,15 @@ impl GroupUpdate<'_> {
     fn settle_start(&mut self, partition: TopicPartition) {
         let committed = self.state().offsets.get(&partition).map(|committed| committed.offset);
         match self.state().starts[&partition] {
-            Start::First { offset, .. } if committed.is_none() => {
-                self.commit_start(partition, offset, self.now)
+            Start::First { offset, .. } => {
+                if committed.is_none() {
+                    self.commit_start(partition, offset, self.now);
+                }
+                // The start is removed below, so the loss is added once.
+                if self.state().offsets.contains_key(&partition) {
+                    self.add_deferred_deleted(partition, offset);
+                }
             }
-            Start::First { .. } => {}
             Start::Unknown { end, skipped_to, has_reader } => {
                 // A reset to a lower offset delivers the skipped records.
                 let skipped = end..committed.map_or(skipped_to, |committed| committed.min(skipped_to));
@@ -404,12 +453,16 @@ impl GroupUpdate<'_> {
 
     fn release_start(&mut self, partition: TopicPartition, departure: Departure) {
         let released = match self.state().starts.get(&partition) {
-            Some(&Start::First { offset, read_until, reader_session: Some(session) }) => {
+            Some(&Start::First { offset, read_until, reader: Some(StartReader { session, since }) }) => {
                 let committed_until = match departure {
                     Departure::Leave => self.now,
                     Departure::Silent => earlier_by(self.now, session + COMMIT_DELAY_MAX),
+                    Departure::Replaced(silence) => earlier_by(self.now, silence + COMMIT_DELAY_MAX),
                 };
-                Start::First { offset, read_until: read_until.max(committed_until), reader_session: None }
+                // A member that crashes right after its start has had no time to commit even the old records.
+                let read_until =
+                    if since <= committed_until { read_until.max(committed_until) } else { read_until };
+                Start::First { offset, read_until, reader: None }
             }
             Some(&Start::Unknown { end, skipped_to, .. }) => {
                 Start::Unknown { end, skipped_to, has_reader: false }

@@ -65,8 +65,8 @@ pub struct Topics {
     topics: SharedMap<TopicId, Arc<Topic>>,
     names: SharedMap<Arc<str>, TopicId>,
     deleted: SharedMap<TopicId, ()>,
-    /// Groups treat these topics as unknown, and keep their offsets.
-    soft_deleted: SharedMap<TopicId, ()>,
+    /// Groups treat these topics as unknown, and keep their offsets. Each has its former name.
+    soft_deleted: SharedMap<TopicId, Arc<str>>,
     /// The cluster's feature level.
     level: Level,
 }
@@ -104,7 +104,7 @@ impl Topics {
     pub fn from_image(image: &Image) -> Topics {
         let racks = broker_racks(image);
         let topics = image.topics().map(|topic| Topic::from_image(topic, &racks));
-        let soft_deleted = image.soft_deleted_topics().map(|topic| (topic.id, ())).collect();
+        let soft_deleted = image.soft_deleted_topics().map(|topic| (topic.id, topic.name.clone())).collect();
         let deleted = image.deleted_topics().map(|topic| topic.id);
         Topics { soft_deleted, level: image.level(), ..Topics::new(topics, deleted) }
     }
@@ -117,8 +117,8 @@ impl Topics {
             return;
         }
         for change in image.topic_changes(earlier) {
-            match change.after.and_then(|topic| topic.soft_deletion) {
-                Some(_) => self.soft_deleted.insert(*change.key, ()),
+            match change.after.filter(|topic| topic.soft_deletion.is_some()) {
+                Some(topic) => self.soft_deleted.insert(*change.key, topic.name.clone()),
                 None => self.soft_deleted.remove(change.key),
             };
             match change.after.filter(|topic| topic.soft_deletion.is_none()) {
@@ -155,6 +155,12 @@ impl Topics {
             if had < has && !(had == 0 && is_back) {
                 changes.added.insert(*change.key, TopicGrowth { partitions: had..has, at });
             }
+        }
+        if !changes.added.is_empty() {
+            let is_replaced =
+                |id: &&TopicId| self.successor_of(**id).is_some_and(|id| changes.added.contains_key(&id));
+            let replaced = Vec::from_iter(self.soft_deleted.keys().filter(is_replaced).copied());
+            changes.ids.extend(replaced);
         }
         changes.ids.extend(before.deleted.diff(&self.deleted).filter_map(|it| it.after.and(Some(*it.key))));
         changes
@@ -210,6 +216,11 @@ impl Topics {
 
     pub(super) fn is_soft_deleted(&self, id: TopicId) -> bool {
         self.soft_deleted.contains_key(&id)
+    }
+
+    /// Returns the topic that has taken the name of this soft-deleted topic.
+    pub(super) fn successor_of(&self, id: TopicId) -> Option<TopicId> {
+        self.names.get(self.soft_deleted.get(&id)?).copied()
     }
 
     /// Whether a topic neither exists nor can be undeleted.

@@ -4,7 +4,7 @@ use anyhow::Result;
 use bytes::{BufMut, Bytes};
 use kafka_protocol::messages::join_group_request::JoinGroupRequestProtocol;
 use kafka_protocol::messages::sync_group_request::SyncGroupRequestAssignment;
-use kafka_protocol::messages::{LeaveGroupRequest, SyncGroupRequest};
+use kafka_protocol::messages::{DeleteTopicsRequest, LeaveGroupRequest, SyncGroupRequest};
 use kafka_protocol::protocol::StrBytes;
 use quire_protocol::rpc::control::{self, LossCause, request, response};
 use quire_test_support::wait_until;
@@ -108,6 +108,23 @@ async fn a_member_gets_the_records_that_arrived_in_an_empty_partition_while_it_w
 
     assert_eq!(fetch_committed(&mut producer, 5, TOPIC).await?.1, -1, "the start is no commit");
     produce(&mut producer, &["a"]).await?;
+    assert_eq!(Member::start(&broker).await?.1, 0);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_stopped_group_starts_at_the_first_record_of_a_topic_that_replaces_its_own() -> Result<()> {
+    let (broker, mut producer) = start_with_coordinator().await?;
+    let (mut member, _) = Member::start(&broker).await?;
+    produce(&mut producer, &["old"]).await?;
+    member.commit(1).await?;
+    member.stop().await?;
+
+    producer
+        .call(5, &DeleteTopicsRequest::default().with_topic_names(vec![super::topic_name(TOPIC)]))
+        .await?;
+    producer.create_topic(TOPIC, &[]).await?;
+    produce(&mut producer, &["a", "b"]).await?;
     assert_eq!(Member::start(&broker).await?.1, 0);
     Ok(())
 }

@@ -106,12 +106,15 @@ async fn list(client: &Client, json: bool) -> Result<(), Failure> {
     let (mut groups, share_groups) =
         retry_until_complete(|| admin.list_groups_with_types(), |(listed, _)| listed.unknown.is_empty())
             .await?;
-    let (paused, ()) = tokio::join!(find_paused(&admin), fill_in_topics(client, &mut groups.groups));
+    let losses = timeout_at(Instant::now() + LIST_TIMEOUT, admin.list_groups_with_losses());
+    let (paused, with_losses, ()) =
+        tokio::join!(find_paused(&admin), losses, fill_in_topics(client, &mut groups.groups));
+    let with_losses = with_losses.ok().and_then(Result::ok).unwrap_or_default();
     match json {
         true => groups.groups.iter().try_for_each(|group| {
-            output::print_json(&SummaryJson::new(group, &share_groups, paused.get(&group.name)))
+            output::print_json(&SummaryJson::new(group, &share_groups, paused.get(&group.name), &with_losses))
         })?,
-        false => print_list(&groups, &share_groups, &paused)?,
+        false => print_list(&groups, &share_groups, &paused, &with_losses)?,
     }
     if groups.unknown.is_empty() {
         return Ok(());
@@ -139,6 +142,7 @@ fn print_list(
     groups: &Groups,
     share_groups: &BTreeSet<String>,
     paused: &BTreeMap<String, GroupPause>,
+    with_losses: &BTreeSet<String>,
 ) -> Result<(), Failure> {
     if groups.groups.is_empty() {
         if groups.unknown.is_empty() {
@@ -176,7 +180,13 @@ fn print_list(
         }
         table.row(cells);
     }
-    output::print(&table.render(Palette::stdout()))
+
+    let mut text = table.render(Palette::stdout());
+    for group in with_losses {
+        let explain = advice!("group explain {}", group);
+        text.push_str(&format!(" ! group {} has lost records → {explain}\n", output::one_line(group)));
+    }
+    output::print(&text)
 }
 
 fn type_name(group: &GroupSummary, share_groups: &BTreeSet<String>) -> &'static str {
@@ -242,6 +252,7 @@ struct SummaryJson<'a> {
     topics: &'a [String],
     r#type: &'static str,
     paused: Option<PauseJson>,
+    has_losses: bool,
 }
 
 #[derive(Serialize)]
@@ -261,6 +272,7 @@ impl<'a> SummaryJson<'a> {
         group: &'a GroupSummary,
         share_groups: &BTreeSet<String>,
         pause: Option<&GroupPause>,
+        with_losses: &BTreeSet<String>,
     ) -> SummaryJson<'a> {
         SummaryJson {
             name: &group.name,
@@ -270,6 +282,7 @@ impl<'a> SummaryJson<'a> {
             topics: &group.topics,
             r#type: type_name(group, share_groups),
             paused: pause.map(PauseJson::from),
+            has_losses: with_losses.contains(&group.name),
         }
     }
 }

@@ -57,7 +57,14 @@ impl GroupDeletion {
         // The coordinator reports a deleted topic without its name.
         let named = topics.values().filter(|topic| !topic.is_empty());
         let records = Vec::from_iter(named.map(|topic| Records::all(topic)));
-        let needs = needs::find(&admin, Removal::OffsetDeletion(&report), &records).await;
+        let mut needs = needs::find(&admin, Removal::OffsetDeletion(&report), &records).await;
+        if report.losses.iter().any(|loss| is_whole || topics.contains_key(&loss.id.topic)) {
+            let explain = advice!("group explain {}", group);
+            needs.warnings.push(format!(
+                "group {} has lost records, and nothing would show that afterwards: {explain}",
+                one_line(group)
+            ));
+        }
         Ok(GroupDeletion { group: group.to_owned(), topics, partitions, needs, is_whole })
     }
 

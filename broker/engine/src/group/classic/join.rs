@@ -231,7 +231,8 @@ impl GroupTransition<'_> {
         let instance = record.instance.clone().unwrap_or_default();
         let error = CoordinatorError::InstanceInUse { instance, member: after.clone() };
         self.reject_parked(before, &error);
-        self.change.release_starts_of(before, Departure::Silent);
+        let silence = self.timers.members.get(before).map(|timers| self.now.time.since(timers.last_seen));
+        self.change.release_starts_of(before, silence.map_or(Departure::Silent, Departure::Replaced));
         self.put_member(after, Some(record));
         if let Some(protocol) = self.protocol().filter(|protocol| protocol.leader == *before).cloned() {
             self.put_group(self.generation(), ClassicProtocol { leader: after.clone(), ..protocol });

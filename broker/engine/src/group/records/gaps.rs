@@ -1,8 +1,8 @@
 //! The values of a stored start and of a partition's losses. Both need [`Feature::GroupLosses`](crate::controller::Feature).
 //!
 //! ```text
-//! start   | 1 | offset | read until | reader's session (ms) |     a first offset
-//!         |   | u64    | i64        | optional u32          |
+//! start   | 1 | offset | read until | reader: session (ms), since |   a first offset
+//!         |   | u64    | i64        | optional u32, i64           |
 //!         | 2 | end | skipped to | has reader |                   an unknown start
 //!         |   | u64 | u64        | u8         |
 //! losses  | deleted from | deleted to | tombstones to | count | each: cause | from | to  | records | time |
@@ -25,8 +25,8 @@ pub enum Start {
         offset: Offset,
         /// A member that commits would have committed the records that were appended before this time.
         read_until: Timestamp,
-        /// The session timeout of the member that reads the partition now.
-        reader_session: Option<Duration>,
+        /// The member that reads the partition now.
+        reader: Option<StartReader>,
     },
     /// The partition had records at its assignment, so the member's `auto.offset.reset` has chosen the start.
     Unknown {
@@ -39,12 +39,22 @@ pub enum Start {
     },
 }
 
+/// The member that has fetched a start.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct StartReader {
+    /// The member's session timeout.
+    pub session: Duration,
+    /// When the member first fetched the start.
+    pub since: Timestamp,
+}
+
 /// The records of one partition that a group has passed without processing them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Losses {
     /// The losses that no operator has dismissed, one for each cause, sorted by cause.
     pub open: Vec<Loss>,
-    /// The last deleted offsets that were reported. A member that reads them again causes no new loss.
+    /// The last deleted offsets that were reported. A member that reads them again causes no new loss. In a group without commits, they
+    /// are the deleted offsets after its start, which become a loss with its first commit.
     pub deleted: Range<Offset>,
     /// The removed tombstones below this offset were reported, or were gone before the group chose its position.
     pub tombstones_to: Offset,
@@ -77,9 +87,11 @@ pub enum LossCause {
 pub(super) fn encode_start(start: &Start) -> Vec<u8> {
     let mut out = Writer(vec![VERSION]);
     match *start {
-        Start::First { offset, read_until, reader_session } => {
+        Start::First { offset, read_until, reader } => {
             out.put_u8(1).put_offset(offset).put_i64(read_until.0);
-            out.put_option(reader_session, |out, session| out.put_u32(session.as_millis() as u32));
+            out.put_option(reader, |out, reader| {
+                out.put_u32(reader.session.as_millis() as u32).put_i64(reader.since.0)
+            });
         }
         Start::Unknown { end, skipped_to, has_reader } => {
             out.put_u8(2).put_offset(end).put_offset(skipped_to).put_u8(has_reader.into());
@@ -93,9 +105,10 @@ pub(super) fn decode_start(fields: &mut FieldReader<'_>) -> Result<Start, Decode
         1 => Ok(Start::First {
             offset: fields.read_offset()?,
             read_until: Timestamp(fields.read_i64()?),
-            reader_session: fields
-                .read_option(FieldReader::read_u32)?
-                .map(|ms| Duration::from_millis(ms.into())),
+            reader: fields.read_option(|fields| {
+                let session = Duration::from_millis(fields.read_u32()?.into());
+                Ok(StartReader { session, since: Timestamp(fields.read_i64()?) })
+            })?,
         }),
         2 => Ok(Start::Unknown {
             end: fields.read_offset()?,

@@ -45,7 +45,7 @@ pub use crate::coordination::KeyValue;
 use crate::coordination::note;
 pub use classic::{ClassicMember, ClassicProtocol, MemberProtocol, Phase};
 use fields::{FieldReader, Writer};
-pub use gaps::{Loss, LossCause, Losses, Start};
+pub use gaps::{Loss, LossCause, Losses, Start, StartReader};
 pub use hold::{Hold, HoldPhase, LastReset, LiveReset, Pause, Positions};
 pub use pending::PendingOffset;
 pub use share::{GivenUp, ShareRecord, ShareToken};
@@ -228,7 +228,7 @@ pub struct CommittedOffset {
 
 impl CommittedOffset {
     /// Returns an offset that the coordinator commits itself.
-    pub(super) fn at(offset: Offset, committed_at: Timestamp) -> CommittedOffset {
+    pub fn at(offset: Offset, committed_at: Timestamp) -> CommittedOffset {
         CommittedOffset {
             offset,
             negative: None,

@@ -198,6 +198,63 @@ fn a_group_that_never_commits_gets_no_backlog_at_a_restart() {
 }
 
 #[test]
+fn a_member_that_crashes_on_its_backlog_gets_that_backlog_again() {
+    let mut service = Service::new();
+    service.start([log(0..0), log(0..0)]);
+    service.stop();
+    service.rig.wait(200 * SECOND);
+    for _ in 0..2 {
+        assert_eq!(service.start([log_since(0..5, 100 * SECOND), log(0..0)]), [Some(0), Some(0)]);
+        service.rig.wait(SESSION_TIMEOUT + SECOND);
+    }
+}
+
+#[test]
+fn records_that_are_deleted_after_a_start_are_a_loss_once_the_group_commits() {
+    let mut service = Service::new();
+    service.start([log(0..0), log(0..0)]);
+    service.stop();
+    service.rig.wait(10 * SECOND);
+    assert_eq!(service.start([log_since(5..20, SECOND), log(0..0)]), [Some(5), Some(0)]);
+    assert_eq!(service.rig.rig.describe().losses, []);
+
+    service.commit(0, 20);
+    service.commit(1, 0);
+    assert_eq!(service.losses(), [(LossCause::Deleted, 0..5, 5)]);
+}
+
+#[test]
+fn a_restarted_pattern_gets_the_topics_that_its_predecessor_had_no_time_to_find() {
+    // The member stops after 1,000 s.
+    for (created_after, expected) in [(100, None), (990, Some(0)), (1010, None)] {
+        let mut service = Service::new();
+        let old = || topic("old", 1);
+        let join = |names| JoinGroup {
+            protocols: protocols(&["range"], &subscription(names)),
+            ..consumer_join("c")
+        };
+        service.rig.handle(Input::Topics(at_level(Level::CURRENT, [old()])));
+        let member = service.rig.join_now(join(&["old"])).member;
+        service.rig.request(ClassicRequest::Sync(sync_group(&member, 1, Vec::new()))).expect("it leads");
+        service
+            .rig
+            .commit(Some(member_ref(&member, 1)), vec![offset(partition("old", 0), 1)])
+            .expect("it is a member");
+        service.member = (member, 1);
+
+        let created_at = Timestamp(service.rig.rig.now.wall.0 + created_after * 1000);
+        service.run_for(1000 * SECOND);
+        service.stop();
+        service.rig.wait(20 * SECOND);
+        service
+            .rig
+            .handle(Input::Topics(at_level(Level::CURRENT, [old(), Topic { created_at, ..topic("a", 2) }])));
+        service.rig.join_now(join(&["a", "old"]));
+        assert_eq!(service.fetch_as("c"), [expected; 2], "{created_after}");
+    }
+}
+
+#[test]
 fn a_topic_that_is_created_while_its_subscriber_runs_starts_at_its_first_offset() {
     for (running_for, origin, expected) in [
         (6 * SECOND, Origin::New, Some(0)),

@@ -9,7 +9,7 @@ use quire_engine::coordination::note::split_note;
 use quire_engine::group::records::{
     ClassicMember, ClassicProtocol, CommittedOffset, CurrentAssignment, GroupRecord, KeyValue, Loss,
     LossCause, Losses, MemberKind, MemberProtocol, MemberRecord, Pattern, PendingOffset, Phase, Protocol,
-    ShareRecord, ShareToken, Start,
+    ShareRecord, ShareToken, Start, StartReader,
 };
 use quire_engine::group::request::PatternMatches;
 use quire_engine::group::request::{Commit, MemberRef, OffsetChange, OffsetToCommit, ResetOffsets};
@@ -143,11 +143,14 @@ fn any_offset() -> impl Strategy<Value = Offset> {
 
 fn any_start() -> impl Strategy<Value = Start> {
     prop_oneof![
-        (any_offset(), any::<i64>(), any::<Option<u32>>()).prop_map(|(offset, until, session)| {
+        (any_offset(), any::<i64>(), any::<Option<(u32, i64)>>()).prop_map(|(offset, until, reader)| {
             Start::First {
                 offset,
                 read_until: Timestamp(until),
-                reader_session: session.map(|ms| Duration::from_millis(ms.into())),
+                reader: reader.map(|(ms, since)| StartReader {
+                    session: Duration::from_millis(ms.into()),
+                    since: Timestamp(since),
+                }),
             }
         }),
         (any_offset(), any_offset(), any::<bool>())

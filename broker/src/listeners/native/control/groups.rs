@@ -7,6 +7,7 @@ use quire_engine::controller::Image;
 use quire_engine::group::description::{
     GroupDescription, GroupState, GroupSummary, MemberDescription, MemberState,
 };
+use quire_engine::group::records::Start;
 use quire_engine::group::records::{CommittedOffset, Hold, HoldPhase, LastReset, MemberKind, Protocol};
 use quire_engine::group::request::{
     Commit, CommitOutcome, FetchOffsets, Grace, Heartbeat, HeartbeatResponse, HoldAction, MemberRef,
@@ -435,6 +436,7 @@ fn encode_summary(group: &GroupSummary) -> control::GroupSummary {
         members: group.members as u32,
         is_share_group: group.protocol == Protocol::Share,
         pause: group.pause.as_ref().map(|it| control::GroupPause { by: it.by.to_string(), at: it.at.0 }),
+        has_losses: group.has_losses,
         topics: group.topics.iter().map(ToString::to_string).collect(),
     }
 }
@@ -449,6 +451,13 @@ fn encode_description(
     let empty_for = group.empty_since.map(|since| now.0.saturating_sub(since.0).max(0) as u64);
     let rebalancing_for = group.rebalancing_for.map(|time| time.as_millis() as u64);
     let positions = group.offsets.iter().filter(|(_, committed)| committed.position().is_some());
+    // A stopped group continues at these starts, so it needs their records as it needs those after a commit.
+    let starts = group.starts.iter().filter_map(|(id, start)| match start {
+        Start::First { offset, reader: None, .. } => {
+            Some(encode_offset(image, *id, &CommittedOffset::at(*offset, group.empty_since?)))
+        }
+        _ => None,
+    });
     control::DescribeGroupResponse {
         group: Some(encode_summary(&group.summary)),
         broker_id: context.identity.broker.0,
@@ -459,7 +468,10 @@ fn encode_description(
         },
         protocol: group.protocol_name().to_owned(),
         members: group.members.iter().map(|member| encode_member(image, member)).collect(),
-        offsets: positions.map(|(id, committed)| encode_offset(image, *id, committed)).collect(),
+        offsets: positions
+            .map(|(id, committed)| encode_offset(image, *id, committed))
+            .chain(starts)
+            .collect(),
         pending: group
             .pending
             .iter()

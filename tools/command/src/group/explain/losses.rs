@@ -61,6 +61,14 @@ pub(super) fn is_stored_loss(now: &Snapshot, progress: &GroupProgress) -> bool {
     })
 }
 
+/// Whether the group has no position in a partition, and no record has arrived since its assignment. A consumer with Kafka's default has
+/// then started at the end, and has nothing to commit.
+pub(super) fn may_have_started_at_end(now: &Snapshot, progress: &GroupProgress) -> bool {
+    let end = progress.log.as_ref().ok().map(|log| log.end);
+    progress.committed.is_none()
+        && now.unknown_starts.get(&progress.id).is_some_and(|start| Some(*start) >= end)
+}
+
 /// Names the partitions in which the group has no position, and the records that a restart with Kafka's default would skip.
 pub(super) fn check_unknown_starts(now: &Snapshot, findings: &mut Vec<Finding>) {
     let unknown =
@@ -75,7 +83,7 @@ pub(super) fn check_unknown_starts(now: &Snapshot, findings: &mut Vec<Finding>) 
         let partitions = || unknown.iter().filter(|(progress, ..)| progress.topic == topic);
         let named = Vec::from_iter(partitions().map(|(progress, ..)| (topic, progress.id.partition.0)));
         let skipped = match partitions().map(|(.., records)| records).sum() {
-            0 => "the records that arrive while it restarts".to_owned(),
+            0 => "the records that arrive while it restarts; one with earliest has yet to commit the older records".to_owned(),
             records => format!("{} if it restarts now", counted(records, "record")),
         };
         let starts = Vec::from_iter(

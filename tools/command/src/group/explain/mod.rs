@@ -681,7 +681,10 @@ pub(super) fn is_stalled(now: &Snapshot, progress: &GroupProgress) -> bool {
     // Ignore lag from records too new to have been committed.
     let waits = |log: &ProgressLog| log.behind.is_none_or(|behind| behind >= COMMIT_AGE_MAX);
     let has_lag = progress.log.as_ref().is_ok_and(|log| log.lag > 0 && waits(log));
-    has_lag && !waits_for_transaction(now, progress) && time_since_commit(progress, now) >= COMMIT_AGE_MAX
+    has_lag
+        && !losses::may_have_started_at_end(now, progress)
+        && !waits_for_transaction(now, progress)
+        && time_since_commit(progress, now) >= COMMIT_AGE_MAX
 }
 
 /// Whether a member has left for a while, or has stopped sending heartbeats.
