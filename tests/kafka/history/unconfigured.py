@@ -139,7 +139,9 @@ def install() -> dict[str, list[object]]:
 def run(cluster: Hosts, random: Random) -> None:
     with contextlib.ExitStack() as stack:
         applications: list[Application] = [RustApplication(cluster, stack)]
-        drivers = {name: stack.enter_context(Driver(command, cluster.folder / f"{name}.log")) for name, command in install().items()}
+        drivers = {
+            name: stack.enter_context(Driver(command, cluster.folder / f"{name}.log")) for name, command in install().items()
+        }
         deployments.run(cluster, drivers)
 
         applications += [KafkaApplication(cluster, name, driver) for name, driver in drivers.items()]

@@ -75,6 +75,20 @@ def leader_from_older_copy(site: Site, operator: Operator) -> None:
     operator.sees("records-dropped")
 
 
+@provokes("group-lost-records")
+def trim_passes_a_group(site: Site, operator: Operator) -> None:
+    site.found_standalone()
+    site.create("orders")
+    site("produce", "orders", input="order\n" * 5)
+    site("consume", "orders", "--group", "billing", "-n", 1)
+    site("topic", "trim", "orders", "--before", 3, "--yes")
+    with library().Consumer({"bootstrap.servers": site.address, "group.id": "billing", "log_level": 0}) as consumer:
+        consumer.subscribe(["orders"])
+        assert consumer.poll(60).offset() == 3
+
+    operator.pastes(operator.sees("group-lost-records"), "quire group dismiss")
+
+
 @provokes("records-skipped")
 def consumer_outlives_its_topic(site: Site, operator: Operator) -> None:
     kafka = library()
