@@ -96,7 +96,7 @@ impl HiddenCluster {
         self.run("topic create scratch --partitions 3");
         self.run("topic alter scratch --config retention.ms=60000 --yes");
         assert!(self.run("topic list").contains("scratch"));
-        self.run("topic delete scratch");
+        self.run("topic delete scratch --yes");
         assert!(self.run("user create ann --may consume:orders").contains("PRIVATE KEY"));
         assert!(self.run("user list").contains("ann") && self.run("acl list").contains("ann"));
         self.run("quota set --user ann --connections 5");
