@@ -85,7 +85,9 @@ fn bench_validate(c: &mut Criterion) {
                 b.iter(|| BatchHeader::check(black_box(&bytes)).expect("intact"));
             });
             group.bench_function(BenchmarkId::new(format!("records, {compression:?}"), size), |b| {
-                b.iter(|| batch::validate(&mut header, black_box(&mut bytes), rules).expect("well formed"));
+                b.iter(|| {
+                    batch::validate(&mut header, black_box(&mut bytes), rules, None).expect("well formed")
+                });
             });
         }
     }

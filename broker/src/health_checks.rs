@@ -65,6 +65,7 @@ checks! {
     CertificateNotRenewed "certificate-not-renewed" Error,
     AuthorityExpiring "authority-expiring" Error,
     TransactionHanging "transaction-hanging" Error,
+    PartitionersDisagree "partitioners-disagree" Error,
     MirrorFailing "mirror-failing" Error,
     ArchiveStalled "archive-stalled" Error,
     ArchiveDamaged "archive-damaged" Error,

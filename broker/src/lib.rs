@@ -53,6 +53,7 @@ mod handlers;
 mod health_checks;
 mod identity;
 mod kafka_probe;
+mod key_layouts;
 mod listeners;
 mod metrics;
 mod mirror;

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use quire_protocol::batch::Header;
-use quire_protocol::key_hash::KeyHash;
+use quire_protocol::key_layout::Placement;
 use quire_protocol::rpc::control::{KeyRecord, ReadKeyRequest, RecordHeader, request, response};
 use quire_protocol::{ErrorCode, Offset, PartitionIndex, Timestamp};
 
@@ -30,9 +30,8 @@ const CONCURRENT_LOOKUPS: usize = 16;
 ///
 /// The topic needs `key.index.enable=true`. A tombstone is a record without a value, until compaction removes it.
 ///
-/// The reader follows the [partitioner of the topic's producers](Client::topic_partitioner). If no known partitioner fits, it searches
-/// all partitions. A key with records in several partitions is read one partition after the other, in the order of the timestamps of
-/// their last records.
+/// The reader looks in [every partition that can have the key](crate::TopicPartitioner::partitions_of). If several have it, the reader
+/// logs a warning, and reads one partition after the other, in the order of the timestamps of their last records.
 #[derive(Debug, Clone)]
 pub struct KeyReader {
     client: Client,
@@ -91,7 +90,8 @@ impl Client {
         self.key_reader(topic, key).latest().await
     }
 
-    /// Returns all records of a key, oldest first. [`Client::key_reader`] reads a long history in pages.
+    /// Returns all records of a key, oldest first. It merges the records of several partitions by their timestamps.
+    /// [`Client::key_reader`] reads a long history in pages.
     ///
     /// # Errors
     /// As [`Client::latest`].
@@ -100,7 +100,7 @@ impl Client {
         while let Some(page) = reader.next_page().await? {
             records.extend(page);
         }
-        Ok(records)
+        Ok(merge_by_time(records))
     }
 
     /// Returns a reader of one key, for a history in pages, from an offset, or in another partition.
@@ -144,19 +144,25 @@ impl KeyReader {
     /// partitioner chooses.
     ///
     /// # Errors
-    /// If the topic does not exist, or no broker is reachable. As [`Client::latest`] if the key must be searched for.
+    /// If the topic does not exist, or no broker is reachable. As [`Client::latest`] if the topic has a key index.
     pub async fn find_partition(&self) -> Result<PartitionIndex, Error> {
         let topic = self.client.metadata().topic(&self.topic).await?;
         if let Some(partition) = self.partition {
             return Ok(partition);
         }
 
-        let partitioner = self.client.cached_partitioner(&topic).await;
-        let chosen = partitioner.hash().unwrap_or_default().partition(&self.key, topic.partitions());
-        if !topic.has_key_index || partitioner.partitions_of(&self.key) == [self.default_partition(&topic)] {
+        let chosen = topic.partitioner.hash().unwrap_or_default().partition(&self.key, topic.partitions());
+        if !topic.has_key_index {
             return Ok(chosen);
         }
-        Ok(self.latest().await?.map_or(chosen, |last| last.partition))
+        let result = self.read(Query { partition: None, from: None }).await?;
+        let chosen = result
+            .topic
+            .partitioner
+            .hash()
+            .unwrap_or_default()
+            .partition(&self.key, result.topic.partitions());
+        Ok(result.pages.last().filter(|page| !page.records.is_empty()).map_or(chosen, |page| page.partition))
     }
 
     /// Returns the key's last record; `None` if it has none.
@@ -164,8 +170,19 @@ impl KeyReader {
     /// # Errors
     /// As [`Client::latest`].
     pub async fn latest(&self) -> Result<Option<ConsumedRecord>, Error> {
-        let mut result = self.read(Query { partition: self.partition, from: None }).await?;
-        Ok(result.pages.pop().and_then(|mut page| page.records.pop()))
+        let mut records = self.last_records().await?;
+        self.warn_if_split(records.iter().map(|record| record.partition));
+        Ok(records.pop())
+    }
+
+    /// Returns the key's last record in each partition that has one, oldest first. That is one record, unless the key's producers
+    /// disagree on its partition, or the topic has grown.
+    ///
+    /// # Errors
+    /// As [`Client::latest`].
+    pub async fn last_records(&self) -> Result<Vec<ConsumedRecord>, Error> {
+        let result = self.read(Query { partition: self.partition, from: None }).await?;
+        Ok(result.pages.into_iter().flat_map(|page| page.records).collect())
     }
 
     /// Returns the key's next records, oldest first: at least one, and up to 256 KiB plus one large record. `None` at the end of the
@@ -192,6 +209,7 @@ impl KeyReader {
     /// Stores where the next page starts, and returns this page's records. A search has none.
     fn advance(&mut self, result: QueryResult) -> Result<Vec<ConsumedRecord>, Error> {
         let QueryResult { topic, mut pages, is_search } = result;
+        self.warn_if_split(pages.iter().map(|page| page.partition));
         let progress = self
             .progress
             .get_or_insert_with(|| Progress { topic: Arc::clone(&topic), unread: VecDeque::new() });
@@ -218,6 +236,13 @@ impl KeyReader {
             progress.unread.push_front((page.partition, next));
         }
         Ok(page.records)
+    }
+
+    fn warn_if_split(&self, partitions: impl ExactSizeIterator<Item = PartitionIndex>) {
+        if partitions.len() > 1 {
+            let partitions = Vec::from_iter(partitions.map(|partition| partition.0));
+            tracing::warn!(topic = %self.topic, ?partitions, "a key has records in several partitions; only timestamps order them");
+        }
     }
 
     /// Runs a query with retries. Logs a warning while it waits.
@@ -275,17 +300,18 @@ impl KeyReader {
         let topic = self.look_up_topic(query, failed.as_ref()).await?;
         let (_, failed_partition) = failed.insert((Arc::clone(&topic), None));
 
-        let default = query.partition.unwrap_or_else(|| self.default_partition(&topic));
-        // Without an index, the leader refuses the query with advice.
-        let candidates = match query.partition.is_none() && topic.has_key_index {
-            true => self.client.cached_partitioner(&topic).await.partitions_of(&self.key),
-            false => vec![default],
-        };
+        let mut candidates = query
+            .partition
+            .map_or_else(|| topic.partitioner.partitions_of(&self.key), |partition| vec![partition]);
+        if !topic.has_key_index {
+            // The leader refuses the query with advice.
+            candidates.truncate(1);
+        }
 
-        let is_search = candidates != [default];
+        let is_search = candidates.len() > 1;
         let pages = match is_search {
             true => self.search(&topic, candidates).await,
-            false => self.read_partition(&topic, default, query.from).await.map(|page| vec![page]),
+            false => self.read_partition(&topic, candidates[0], query.from).await.map(|page| vec![page]),
         };
         match pages {
             Ok(pages) => Ok(QueryResult { topic, pages, is_search }),
@@ -333,16 +359,10 @@ impl KeyReader {
         topic: &Arc<TopicMetadata>,
         candidates: Vec<PartitionIndex>,
     ) -> Result<Vec<Page>, (PartitionIndex, Error)> {
-        let default = self.default_partition(topic);
-        let includes_default = candidates.contains(&default);
         let has_record = |page: &Page| !page.records.is_empty() || page.large_record.is_some();
 
         let lookups = stream::iter(candidates).map(|partition| self.read_partition(topic, partition, None));
         let mut pages: Vec<_> = lookups.buffered(CONCURRENT_LOOKUPS).try_collect().await?;
-        // A producer with the default partitioner may have written the key before the topic's newest keys.
-        if !includes_default && !pages.iter().any(has_record) {
-            pages.push(self.read_partition(topic, default, None).await?);
-        }
         pages.retain(has_record);
         Ok(pages)
     }
@@ -358,11 +378,6 @@ impl KeyReader {
         page.map_err(|error| (partition, leader_requests::retry_if_leader_is_behind(error, topic)))
     }
 
-    /// Returns the partition that a producer with the default partitioner chooses.
-    fn default_partition(&self, topic: &TopicMetadata) -> PartitionIndex {
-        KeyHash::Murmur2.partition(&self.key, topic.partitions())
-    }
-
     async fn ask_leader(
         &self,
         topic: &TopicMetadata,
@@ -370,11 +385,12 @@ impl KeyReader {
         from: Option<Offset>,
     ) -> Result<Page, Error> {
         let connection = self.client.metadata().leader(topic, partition).await?;
+        let placement = Placement { partitions: topic.partitions(), hashes: topic.partitioner.hashes() };
         let request = request::Body::ReadKey(ReadKeyRequest {
             topic_id: topic.id.as_bytes().to_vec(),
             partition: partition.0,
             leader_epoch: topic.leadership(partition).map_or(0, |leadership| leadership.epoch.0),
-            partition_count: if self.partition.is_none() { topic.partitions() } else { 0 },
+            partition_count: placement.encode().filter(|_| self.partition.is_none()).map_or(0, u32::from),
             key: self.key.to_vec(),
             from: from.map(|offset| offset.0),
         });
@@ -423,4 +439,17 @@ impl KeyReader {
             )),
         }
     }
+}
+
+/// Merges the runs of several partitions by time. Each partition's records keep their order, whatever their timestamps are.
+fn merge_by_time(records: Vec<ConsumedRecord>) -> Vec<ConsumedRecord> {
+    let mut latest: Option<(PartitionIndex, Timestamp)> = None;
+    let mut timed = Vec::from_iter(records.into_iter().map(|record| {
+        let earlier = latest.filter(|(partition, _)| *partition == record.partition);
+        let time = earlier.map_or(record.timestamp, |(_, time)| time.max(record.timestamp));
+        latest = Some((record.partition, time));
+        (time, record)
+    }));
+    timed.sort_by_key(|(time, _)| *time);
+    timed.into_iter().map(|(_, record)| record).collect()
 }

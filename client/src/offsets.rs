@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::BoxFuture;
 use futures_util::future::join_all;
-use quire_protocol::key_hash::KeyHashCounts;
 use quire_protocol::rpc::control::{self, request, response};
 use quire_protocol::sync::{read_lock, write_lock};
 use quire_protocol::transaction::IsolationLevel;
@@ -68,7 +67,6 @@ pub struct TimeRangeOffsets {
 pub(crate) struct Lookup {
     pub position: Position,
     pub times: Option<TimeRange>,
-    pub with_key_hashes: bool,
     /// An offset before the log start resolves to the log start, and not to an error.
     pub accepts_deleted: bool,
 }
@@ -79,13 +77,11 @@ pub(crate) struct LookupDetails {
     /// No record from here on is in the time range; `None` if such a record can be anywhere.
     pub times_end: Option<Offset>,
     pub has_deleted_times: bool,
-    /// `None` if the leader could not read its log, or is of a release that does not count.
-    pub key_hashes: Option<KeyHashCounts>,
 }
 
 impl From<Position> for Lookup {
     fn from(position: Position) -> Lookup {
-        Lookup { position, times: None, with_key_hashes: false, accepts_deleted: false }
+        Lookup { position, times: None, accepts_deleted: false }
     }
 }
 
@@ -95,7 +91,7 @@ impl Lookup {
         let times = self
             .times
             .map(|times| control::TimeRange { from: millis(times.from), until: millis(times.until) });
-        control::Position { times, with_key_hashes: self.with_key_hashes, ..self.position.to_wire() }
+        control::Position { times, ..self.position.to_wire() }
     }
 }
 
@@ -529,15 +525,9 @@ fn decode_offset(
         },
     };
 
-    let per_hash = |counts: Vec<u32>| counts.first_chunk().copied().unwrap_or_default();
     let details = LookupDetails {
         times_end: answer.times_end.map(Offset),
         has_deleted_times: answer.has_deleted_times,
-        key_hashes: answer.key_hashes.map(|counts| KeyHashCounts {
-            keys: counts.keys,
-            fitting: per_hash(counts.fitting),
-            fitting_after_growth: per_hash(counts.fitting_after_growth),
-        }),
     };
     let timestamp = (answer.timestamp != Timestamp::NONE.0).then_some(Timestamp(answer.timestamp));
     let stable = answer.last_stable_offset.filter(|_| isolation == IsolationLevel::ReadCommitted);

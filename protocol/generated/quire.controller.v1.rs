@@ -8,7 +8,7 @@ pub struct PartitionId {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Request {
-    #[prost(oneof = "request::Body", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 70, 75, 160, 161, 19, 20, 210, 21, 22, 40, 30, 52, 50, 51, 32, 85, 33, 34, 42, 140, 43, 110, 111, 120, 121, 122, 123, 124, 170, 200, 201, 202, 203")]
+    #[prost(oneof = "request::Body", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 70, 75, 160, 161, 19, 20, 210, 21, 22, 40, 30, 52, 50, 51, 32, 85, 33, 34, 42, 140, 43, 110, 111, 120, 121, 122, 123, 124, 170, 200, 201, 202, 203, 230")]
     pub body: ::core::option::Option<request::Body>,
 }
 /// Nested message and enum types in `Request`.
@@ -121,7 +121,42 @@ pub mod request {
         KeepDrained(super::KeepDrained),
         #[prost(message, tag = "203")]
         MarkEmptied(super::BrokerIds),
+        #[prost(message, tag = "230")]
+        Keys(super::KeysRequest),
     }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeysRequest {
+    #[prost(bytes = "vec", tag = "1")]
+    pub topic_id: ::prost::alloc::vec::Vec<u8>,
+    #[prost(oneof = "keys_request::Report", tags = "2, 3, 4")]
+    pub report: ::core::option::Option<keys_request::Report>,
+}
+/// Nested message and enum types in `KeysRequest`.
+pub mod keys_request {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Report {
+        #[prost(bool, tag = "2")]
+        BeginScan(bool),
+        /// The hash of a producer, as a set of one.
+        #[prost(uint32, tag = "3")]
+        Named(u32),
+        #[prost(message, tag = "4")]
+        Found(super::FoundKeys),
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FoundKeys {
+    #[prost(uint32, tag = "1")]
+    pub partitions: u32,
+    #[prost(uint32, tag = "2")]
+    pub hashes: u32,
+    #[prost(bool, tag = "3")]
+    pub has_keys: bool,
+    #[prost(uint32, repeated, tag = "4")]
+    pub scanned: ::prost::alloc::vec::Vec<u32>,
+    #[prost(bool, tag = "5")]
+    pub are_dead_letters: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct KeepDrained {

@@ -1,4 +1,4 @@
-//! The hashes by which Kafka's clients choose a key's partition, and the evidence for each of them in a log.
+//! The hashes by which Kafka's clients choose a key's partition.
 
 use crate::ids::PartitionIndex;
 
@@ -14,19 +14,12 @@ pub enum KeyHash {
     Fnv1a,
 }
 
-/// How many keys of one partition each hash would have put there. The arrays are in the order of [`KeyHash::ALL`].
+/// A set of hashes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct KeyHashCounts {
-    /// The number of distinct keys that were checked.
-    pub keys: u32,
-    /// The keys that fit the topic's partition count.
-    pub fitting: [u32; 3],
-    /// All keys, if one smaller partition count explains those that do not fit. Otherwise the same as `fitting`.
-    pub fitting_after_growth: [u32; 3],
-}
+pub struct KeyHashes(u8);
 
 impl KeyHash {
-    /// All hashes. If several fit a topic, the earlier one is preferred.
+    /// All hashes.
     pub const ALL: [KeyHash; 3] = [KeyHash::Murmur2, KeyHash::Crc32, KeyHash::Fnv1a];
 
     /// Returns the partition of `key` among `partitions`, which must be at least 1.
@@ -35,8 +28,17 @@ impl KeyHash {
         PartitionIndex(self.hash(key) % partitions)
     }
 
+    /// Returns the hash's name, as in the topic setting `key.partitioner`.
+    pub fn name(self) -> &'static str {
+        match self {
+            KeyHash::Murmur2 => "murmur2",
+            KeyHash::Crc32 => "crc32",
+            KeyHash::Fnv1a => "fnv1a",
+        }
+    }
+
     #[inline]
-    fn hash(self, key: &[u8]) -> u32 {
+    pub(crate) fn hash(self, key: &[u8]) -> u32 {
         match self {
             KeyHash::Murmur2 => murmur2(key) & 0x7fff_ffff,
             KeyHash::Crc32 => crc32fast::hash(key),
@@ -46,31 +48,59 @@ impl KeyHash {
     }
 }
 
-impl KeyHashCounts {
-    /// Checks distinct keys that were found in `partition`, of a topic with `partitions` partitions.
-    pub fn of(keys: &[impl AsRef<[u8]>], partition: PartitionIndex, partitions: u32) -> KeyHashCounts {
-        let mut counts = KeyHashCounts { keys: keys.len() as u32, ..KeyHashCounts::default() };
-        for (index, hash) in KeyHash::ALL.into_iter().enumerate() {
-            let hashes = keys.iter().map(|key| hash.hash(key.as_ref()));
-            let misfits: Vec<u32> = hashes.filter(|hash| hash % partitions != partition.0).collect();
-            counts.fitting[index] = counts.keys - misfits.len() as u32;
+impl From<KeyHash> for KeyHashes {
+    fn from(hash: KeyHash) -> KeyHashes {
+        KeyHashes(1 << hash as u8)
+    }
+}
 
-            let explains = |earlier: u32| misfits.iter().all(|hash| hash % earlier == partition.0);
-            let is_explained = (partition.0 + 1..partitions).any(explains);
-            counts.fitting_after_growth[index] =
-                if is_explained { counts.keys } else { counts.fitting[index] };
-        }
-        counts
+impl KeyHashes {
+    /// The empty set.
+    pub const NONE: KeyHashes = KeyHashes(0);
+    /// The set of all hashes.
+    pub const ALL: KeyHashes = KeyHashes(0b111);
+
+    /// Reads the result of [`KeyHashes::bits`]. It ignores the hashes of a later release.
+    pub fn from_bits(bits: u32) -> KeyHashes {
+        KeyHashes(bits as u8 & KeyHashes::ALL.0)
     }
 
-    /// Adds the counts of another partition.
-    pub fn add(&mut self, other: &KeyHashCounts) {
-        self.keys = self.keys.saturating_add(other.keys);
-        for index in 0..KeyHash::ALL.len() {
-            self.fitting[index] = self.fitting[index].saturating_add(other.fitting[index]);
-            self.fitting_after_growth[index] =
-                self.fitting_after_growth[index].saturating_add(other.fitting_after_growth[index]);
-        }
+    /// Returns the set as a number: 1 is murmur2, 2 is CRC-32, and 4 is FNV-1a.
+    pub fn bits(self) -> u32 {
+        self.0.into()
+    }
+
+    /// Returns whether the set has no hash.
+    pub fn is_empty(self) -> bool {
+        self == KeyHashes::NONE
+    }
+
+    /// Returns whether the set has all of these hashes.
+    #[inline]
+    pub fn contains(self, hashes: impl Into<KeyHashes>) -> bool {
+        hashes.into().0 & !self.0 == 0
+    }
+
+    /// Returns the hashes that both sets have.
+    #[must_use]
+    pub fn intersection(self, other: KeyHashes) -> KeyHashes {
+        KeyHashes(self.0 & other.0)
+    }
+
+    /// Removes a hash.
+    pub fn remove(&mut self, hash: KeyHash) {
+        self.0 &= !KeyHashes::from(hash).0;
+    }
+
+    /// Returns the hashes, in the order of [`KeyHash::ALL`].
+    #[inline]
+    pub fn iter(self) -> impl Iterator<Item = KeyHash> {
+        KeyHash::ALL.into_iter().filter(move |hash| self.contains(*hash))
+    }
+
+    /// Returns the set's hash, if it has exactly one.
+    pub fn only(self) -> Option<KeyHash> {
+        self.iter().find(|hash| self == KeyHashes::from(*hash))
     }
 }
 
@@ -128,19 +158,5 @@ mod tests {
         assert_eq!(KeyHash::Crc32.hash(b"123456789"), 0xcbf4_3926);
         assert_eq!(fnv1a(b"foobar"), 0xbf9c_f968);
         assert_eq!(KeyHash::Fnv1a.hash(b"foobar"), 0x4063_0698);
-    }
-
-    #[test]
-    fn keys_of_an_earlier_partition_count_fit_only_their_own_hash() {
-        let all = (0..200).map(|number| format!("key-{number}"));
-        let keys = Vec::from_iter(
-            all.filter(|key| KeyHash::Crc32.partition(key.as_bytes(), 4) == PartitionIndex(2)),
-        );
-        let is_complete = |fitting: [u32; 3]| fitting.map(|count| count as usize == keys.len());
-
-        assert_eq!(is_complete(KeyHashCounts::of(&keys, PartitionIndex(2), 4).fitting), [false, true, false]);
-        let grown = KeyHashCounts::of(&keys, PartitionIndex(2), 7);
-        assert_eq!(is_complete(grown.fitting), [false; 3]);
-        assert_eq!(is_complete(grown.fitting_after_growth), [false, true, false]);
     }
 }

@@ -24,6 +24,7 @@ pub mod frame;
 pub mod group_name;
 pub mod ids;
 pub mod key_hash;
+pub mod key_layout;
 pub mod limits;
 pub mod nearest;
 pub mod pem;

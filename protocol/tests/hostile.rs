@@ -100,7 +100,7 @@ fn check_valid_is_readable(header: BatchHeader, input: &[u8]) {
         decompressed_bytes_max: limits::VALIDATION_TURN_BYTES,
         timestamps: batch::TimestampLimits::NONE,
     };
-    if batch::validate(&mut header, &mut batch, rules).is_ok() {
+    if batch::validate(&mut header, &mut batch, rules, None).is_ok() {
         assert!(batch::Compactable::open(&header, &batch).is_ok());
         let records = Records::open(&header, &batch.freeze()).expect("it was accepted");
         assert_eq!(records.filter(Result::is_ok).count(), header.record_count as usize);

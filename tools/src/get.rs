@@ -11,7 +11,6 @@ use quire_command::choice::ClusterChoice;
 use quire_command::connect;
 use quire_command::failure::{Exit, Failure};
 use quire_command::output::{self, counted};
-use quire_command::partitioner;
 use quire_command::record::filter::FilterArgs;
 use quire_command::record_format::Template;
 use quire_command::schema::{RecordPart, SchemaArgs};
@@ -91,34 +90,22 @@ async fn print_records(
     selection: &RecordSelection,
 ) -> Result<Exit, Failure> {
     let read_failure = |error| connect::existing_topic_failure(&args.topic, error);
-    let (candidates, searched_on_miss) = match args.partition {
-        Some(partition) => (vec![PartitionIndex(partition)], 0..0),
-        None => {
-            let found = partitioner::find(client, &args.topic).await?;
-            (found.partitions_of(&key), 0..found.partitions())
-        }
-    };
-    let look_in = async |partitions| {
-        partitioner::last_records(client, &args.topic, &key, partitions).await.map_err(read_failure)
-    };
-    let mut last_records = look_in(candidates.clone()).await?;
-    // An earlier producer may have used another partitioner than the newest keys show.
-    if last_records.is_empty() {
-        let others = searched_on_miss
-            .map(PartitionIndex)
-            .filter(|partition| candidates.binary_search(partition).is_err());
-        last_records = look_in(others.collect()).await?;
+    let mut reader = client.key_reader(&args.topic, &key);
+    if let Some(partition) = args.partition {
+        reader = reader.partition(PartitionIndex(partition));
     }
+    let last_records = reader.last_records().await.map_err(read_failure)?;
 
     let mut writer = RecordWriter::new(OutputFormat::new(args.format.as_ref(), args.json, args.parse_json));
     let mut is_deleted = false;
-    if args.history {
-        for last in &last_records {
-            let mut reader = client.key_reader(&args.topic, &key).partition(last.partition);
-            while let Some(page) = reader.next_page().await.map_err(read_failure)? {
-                for record in &page {
-                    writer.write(record, &selection.decode(record).await)?;
-                }
+    if args.history && last_records.len() > 1 {
+        for record in &client.history(&args.topic, &key).await.map_err(read_failure)? {
+            writer.write(record, &selection.decode(record).await)?;
+        }
+    } else if args.history {
+        while let Some(page) = reader.next_page().await.map_err(read_failure)? {
+            for record in &page {
+                writer.write(record, &selection.decode(record).await)?;
             }
         }
     } else if let Some(record) = last_records.last() {
@@ -130,11 +117,14 @@ async fn print_records(
     if last_records.len() > 1 {
         let partitions = Vec::from_iter(last_records.iter().map(|record| record.partition));
         output::note(&format!(
-            "the key has records in the partitions {}, because its producers use different partitioners; the newest timestamp comes last",
+            "the key has records in the partitions {}, because the topic has grown or its producers disagree; the newest timestamp comes last",
             output::list(&partitions)
         ));
     }
-    let partition = last_records.last().map_or(candidates[0], |record| record.partition);
+    let partition = match last_records.last() {
+        Some(last) => last.partition,
+        None => reader.find_partition().await.map_err(read_failure)?,
+    };
     let held = held_partition_notice(client, &args.topic, partition).await;
     if writer.records == 0 {
         let what = format!("the key {:?} has no record in \"{}\"", args.key, args.topic);

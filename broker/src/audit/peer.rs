@@ -4,8 +4,8 @@ use bytes::Bytes;
 use quire_host::metadata_log::Metadata;
 use quire_protocol::rpc::peer::{AuditRequest, AuditResponse, request, response};
 use quire_protocol::{AUDIT_TOPIC, PartitionIndex, TopicPartition};
-use quire_shard::LatePartitions;
 use quire_shard::error::{RequestError, Result};
+use quire_shard::{LatePartitions, Permit};
 
 use crate::cluster::ClusterView;
 use crate::peers::append::{append_as_leader, call_leader};
@@ -23,8 +23,8 @@ pub(crate) fn serve(cluster: &ClusterView, partitions: LatePartitions) {
     let state = (cluster.metadata.clone(), partitions);
     cluster.peers.register(request_kind!(Audit), state, |(metadata, late), _, request| async move {
         let appended = async {
-            append_as_leader(late.get().ok_or_else(not_open)?, audit_partition(&metadata)?, request.batch)
-                .await
+            let partitions = late.get().ok_or_else(not_open)?;
+            append_as_leader(partitions, audit_partition(&metadata)?, request.batch, Permit::default()).await
         };
         match appended.await {
             Ok(()) => response::Body::Audit(AuditResponse {}),

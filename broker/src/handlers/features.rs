@@ -11,6 +11,7 @@ use crate::archive::Archive;
 use crate::audit::AuditLog;
 use crate::cluster::join::admit::JoinServer;
 use crate::coordinator::Coordinators;
+use crate::key_layouts::KeyLayouts;
 use crate::mirror::admin::MirrorAdmin;
 use crate::producer_ids::ProducerIds;
 use crate::restore_point::RestorePoints;
@@ -29,6 +30,7 @@ pub(crate) struct Features {
     pub(crate) gaps: Arc<GroupGaps>,
     pub(crate) joins: Arc<JoinServer>,
     pub(crate) kept_positions: KeptPositions,
+    pub(crate) key_layouts: Arc<KeyLayouts>,
     pub(crate) lag: LagMeter,
     pub(crate) logins: LoginState,
     pub(crate) restore_points: Arc<RestorePoints>,

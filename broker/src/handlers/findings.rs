@@ -35,6 +35,7 @@ pub(crate) fn conditions(
     if context.cluster.is_controller() {
         findings.extend(unchecked_copies::findings(image, &is_visible));
         findings.extend(find_single_replicas(image, |topic| is_visible(topic, None)));
+        findings.extend(super::key_layouts::find_disagreements(image, |topic| is_visible(topic, None)));
         findings.extend(find_marked_brokers(image));
     }
     findings

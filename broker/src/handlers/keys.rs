@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use quire_base::tasks::spawn_blocking;
 use quire_protocol::batch::{Header, RecordView};
+use quire_protocol::key_hash::KeyHashes;
+use quire_protocol::key_layout::Placement;
 use quire_protocol::transaction::IsolationLevel;
 use quire_protocol::{ErrorCode, LeaderEpoch, Offset, TopicPartition, command, limits, sentence};
 use quire_shard::PartitionHandle;
@@ -30,7 +32,7 @@ pub(crate) struct KeyQuery {
     pub(crate) partition: TopicPartition,
     /// The leader epoch in the client's metadata.
     pub(crate) leader_epoch: LeaderEpoch,
-    /// The partition count with which the client placed the key, if it did.
+    /// The encoded [`Placement`] by which the client placed the key, if it did.
     pub(crate) partition_count: Option<NonZeroU32>,
     pub(crate) key: Vec<u8>,
     /// Where the page starts; `None` asks for the last record.
@@ -74,28 +76,32 @@ pub(super) fn check_index_enabled(caller: &Caller, partition: &PartitionHandle) 
     }
 }
 
-/// Fails with a retriable error if the client placed a key with another partition count than the topic's.
-pub(super) fn check_partition_count(
+/// Fails with a retriable error if the client placed a key by outdated facts. `field` is an encoded [`Placement`].
+pub(super) fn check_placement(
     caller: &Caller,
     partition: TopicPartition,
-    client_count: Option<NonZeroU32>,
+    field: Option<NonZeroU32>,
 ) -> Result<(), RequestError> {
-    let count = caller.image().topic(partition.topic).map(|topic| topic.partitions.len());
-    match client_count.zip(count) {
-        Some((client_count, count)) if client_count.get() as usize != count => {
-            let message = format!(
-                "the client placed the key among {client_count} partitions, but the topic has {count}"
-            );
-            Err(RequestError::new(ErrorCode::NotLeader, message))
-        }
-        _ => Ok(()),
-    }
+    let image = caller.image();
+    let Some((placement, topic)) = field.map(Placement::decode).zip(image.topic(partition.topic)) else {
+        return Ok(());
+    };
+
+    let (used, count) = (placement.partitions, topic.partitions.len());
+    let message = if used as usize != count {
+        format!("the client placed the key among {used} partitions, but the topic has {count}")
+    } else if !topic.key_layout().map_or(KeyHashes::NONE, |layout| layout.hashes).contains(placement.hashes) {
+        "the client placed the key with a hash that does not fit all of the topic's keys".to_owned()
+    } else {
+        return Ok(());
+    };
+    Err(RequestError::new(ErrorCode::NotLeader, message))
 }
 
 impl ReadablePartition<'_> {
     async fn read_key(&self, query: KeyQuery) -> Result<KeyPage, RequestError> {
         check_index_enabled(self.caller, &self.handle)?;
-        check_partition_count(self.caller, self.id(), query.partition_count)?;
+        check_placement(self.caller, self.id(), query.partition_count)?;
         leadership::wait_for_planned_changes(self.caller, &self.handle).await?;
         self.wait_until_stable(&query).await?;
 

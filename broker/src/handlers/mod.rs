@@ -30,7 +30,7 @@ mod holes;
 pub(crate) mod internal_topics;
 pub(crate) mod join;
 pub(crate) mod kept_positions;
-mod key_hashes;
+pub(crate) mod key_layouts;
 pub(crate) mod keys;
 mod leadership;
 pub(crate) mod login;

@@ -6,7 +6,6 @@ use futures_util::future::join_all;
 use quire_base::tasks::spawn_blocking;
 use quire_host::clock::{Clock, SystemClock};
 use quire_protocol::frame::FrameHeader;
-use quire_protocol::key_hash::KeyHashCounts;
 use quire_protocol::transaction::{IsolationLevel, OpenTransaction};
 use quire_protocol::{
     ErrorCode, LeaderEpoch, Offset, PartitionIndex, TimeRange, Timestamp, TopicId, TopicPartition,
@@ -20,7 +19,7 @@ use super::access::{self, Operation};
 use super::authorized::AuthorizedPartition;
 use super::caller::Caller;
 use super::reading::{CountBack, VisibleLog, archived, readable_end};
-use super::{key_hashes, leadership, time_ranges};
+use super::{leadership, time_ranges};
 
 /// How long a response waits for the bucket to supply a detail that it may omit.
 pub(super) const OPTIONAL_LOOKUP_TIME_MAX: Duration = Duration::from_secs(1);
@@ -116,13 +115,6 @@ impl<'a> OffsetFinder<'a> {
         let end =
             time_ranges::find_end(self.caller, &partition, times, start, isolation, self.opened_at).await;
         Ok(FoundTimes { end, has_deleted })
-    }
-
-    /// Returns how many of the partition's newest keys each hash would put there, if the log can be read.
-    pub(crate) async fn key_hashes(&self, partition: PartitionIndex) -> Option<KeyHashCounts> {
-        let partition =
-            self.caller.context.partitions.leader_replica(TopicPartition { topic: self.topic, partition });
-        key_hashes::count(self.caller, &partition.ok()?).await
     }
 
     /// Whether the partition may have a later end at a leader that this broker cannot reach.

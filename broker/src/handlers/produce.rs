@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 use metrics::Counter;
 use quire_engine::producer::{ProducerOwner, UnknownProducerPolicy};
 use quire_engine::transaction::request::{Enlistment, Participant, TransactionalProducer};
@@ -27,6 +27,7 @@ use super::access::{self, Operation, Resource};
 use super::authorized::WritablePartition;
 use super::caller::Caller;
 use super::{keys, leadership, transactions};
+use crate::key_layouts::KeyWatch;
 use crate::traces::AppendTrace;
 use crate::traces::otlp::{Attribute, KIND_SERVER, Span};
 
@@ -61,6 +62,7 @@ pub(crate) struct Batch {
     pub(crate) header: BatchHeader,
     pub(crate) bytes: BytesMut,
     pub(crate) permit: Permit,
+    pub(crate) keys: KeyWatch,
 }
 
 /// Opens a produce stream. Fails if the caller may not produce to the partition, or [`admit`] fails.
@@ -91,7 +93,7 @@ pub(crate) fn open_stream<'a>(
         if let AppendCondition::KeyOffset { .. } = attempt.condition {
             keys::check_index_enabled(caller, &partition)?;
         }
-        keys::check_partition_count(caller, to.partition, attempt.partition_count)?;
+        keys::check_placement(caller, to.partition, attempt.partition_count)?;
         // A deposed leader would report conflicts with an outdated log.
         leadership::check_confirmed(caller, &partition)?;
         opened.window = 1;
@@ -218,6 +220,27 @@ impl<'a> Appender<'a> {
         tracer.trace_batch(batch.header, &batch.bytes, span, self.acks != Acks::None)
     }
 
+    /// Prepares the check of a batch's keys, which its validation runs.
+    pub(crate) fn watch_keys(&self) -> KeyWatch {
+        self.partition.caller.context.features.key_layouts.watch(self.partition.id())
+    }
+
+    /// Stores that a validated batch rules out a hash, if it does. Call it before [`Appender::append`].
+    pub(crate) async fn store_key_layout(&self, batch: &Batch) -> Result<(), RequestError> {
+        if !batch.keys.changes_layout() {
+            return Ok(());
+        }
+        let layouts = &self.partition.caller.context.features.key_layouts;
+        // Boxed, to keep the futures of producers small.
+        Box::pin(layouts.store(
+            self.partition.id(),
+            batch.header,
+            Bytes::copy_from_slice(&batch.bytes),
+            false,
+        ))
+        .await
+    }
+
     /// Returns once the batch is in the shard's queue. The shard sends the result to `reply`.
     pub(crate) async fn append(&self, batch: Batch, reply: Reply) -> Result<(), RequestError> {
         // With acks=all, a leader that was replaced cannot commit the batch anyway.
@@ -229,7 +252,7 @@ impl<'a> Appender<'a> {
             ));
         }
 
-        let Batch { header, bytes, permit } = batch;
+        let Batch { header, bytes, permit, keys } = batch;
         let metrics = &self.partition.caller.context.metrics;
         self.partition.caller.context.features.archive.reader.pacer.on_produce();
         metrics.produce_records.increment(header.record_count.into());
@@ -248,7 +271,7 @@ impl<'a> Appender<'a> {
             unknown_producer,
             condition: self.condition.clone(),
             enlisted,
-            permit: permit.owned_by(self.owner),
+            permit: keys.attach_to(permit).owned_by(self.owner),
             reply,
         };
         self.partition.handle.produce(request).await.map_err(|rejected| rejected.0)

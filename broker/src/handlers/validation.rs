@@ -102,7 +102,7 @@ impl UnvalidatedBatch {
     fn validate(&mut self, decompressed_bytes_max: usize) -> Result<usize, ValidationError> {
         let rules =
             RecordRules { needs_keys: self.needs_keys, decompressed_bytes_max, timestamps: self.timestamps };
-        batch::validate(&mut self.batch.header, &mut self.batch.bytes, rules)
+        batch::validate(&mut self.batch.header, &mut self.batch.bytes, rules, self.batch.keys.check_mut())
     }
 }
 
@@ -151,7 +151,7 @@ mod tests {
         let permit = quire_shard::Permit::default();
         let header = BatchHeader::check(&bytes).expect("just built");
         UnvalidatedBatch {
-            batch: Batch { header, bytes: bytes[..].into(), permit },
+            batch: Batch { header, bytes: bytes[..].into(), permit, keys: Default::default() },
             needs_keys: false,
             timestamps: TimestampLimits::NONE,
         }

@@ -45,11 +45,13 @@ pub(crate) async fn call_leader<F: Future<Output = Result<response::Body, PeerEr
     }
 }
 
-/// Appends a batch to a partition that this broker leads, and waits until it is committed.
+/// Appends a batch to a partition that this broker leads, and waits until it is committed. The permit needs no memory, because each
+/// sender bounds its batches in flight.
 pub(crate) async fn append_as_leader(
     partitions: &Partitions,
     id: TopicPartition,
     batch: Bytes,
+    permit: Permit,
 ) -> Result<()> {
     let partition = partitions.leader_replica(id)?;
     let header = BatchHeader::check(&batch).map_err(|error| RequestError::invalid(error.to_string()))?;
@@ -64,8 +66,7 @@ pub(crate) async fn append_as_leader(
         unknown_producer: UnknownProducerPolicy::Append,
         condition: None,
         enlisted: None,
-        // The batch needs no memory permit, because each sender bounds its batches in flight.
-        permit: Permit::default(),
+        permit,
         reply: reply.into(),
     };
     let committed = timeout(COMMIT_TIME_MAX, async {

@@ -19,6 +19,7 @@ use crate::handlers::features::Features;
 use crate::handlers::group_gaps::GroupGaps;
 use crate::handlers::kept_positions::KeptPositions;
 use crate::handlers::{group_lag, login};
+use crate::key_layouts::KeyLayouts;
 use crate::metrics::Metrics;
 use crate::producer_ids::ProducerIds;
 use crate::restore_point::RestorePoints;
@@ -126,7 +127,9 @@ pub(super) fn start(
         clock: clock.clone(),
     };
     let archive = archive::start(archive, stopping);
+    let key_layouts = KeyLayouts::start(cluster, partitions.clone(), stopping);
     let shares = ShareOptions {
+        key_layouts: key_layouts.clone(),
         cluster: cluster.clone(),
         partitions: partitions.clone(),
         coordinators: groups.clone(),
@@ -155,6 +158,7 @@ pub(super) fn start(
         audit: settings.is_audit_enabled.then(|| AuditLog::start(cluster.broker, clock.clone(), metrics)),
         producer_ids: ProducerIds::new(metadata, cluster.broker),
         kept_positions: KeptPositions::new(cluster.broker, cluster.findings.clone()),
+        key_layouts,
         lag: Default::default(),
         quotas: Default::default(),
         joins: logs.cluster.gate.clone(),

@@ -22,11 +22,12 @@ use quire_protocol::transaction::IsolationLevel;
 use quire_protocol::{
     CollectBTree, ErrorCode, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition, limits, sentence,
 };
-use quire_shard::Partitions;
 use quire_shard::error::{RequestError, Result};
+use quire_shard::{Partitions, Permit};
 
 use super::GroupAccount;
 use crate::cluster::ClusterView;
+use crate::key_layouts::KeyLayouts;
 use crate::peers::append::{append_as_leader, call_leader};
 use crate::peers::{failure, request_kind};
 
@@ -69,11 +70,16 @@ struct LetterBatch {
 
 impl DeadLetters {
     /// Serves the appends of all brokers, this one included.
-    pub(crate) fn start(cluster: &ClusterView, partitions: Partitions, clock: SystemClock) -> DeadLetters {
+    pub(crate) fn start(
+        cluster: &ClusterView,
+        partitions: Partitions,
+        key_layouts: Arc<KeyLayouts>,
+        clock: SystemClock,
+    ) -> DeadLetters {
         cluster.peers.register(
             request_kind!(DeadLetters),
-            (partitions, cluster.metadata.changes()),
-            |(partitions, images), _, request| async move {
+            (partitions, cluster.metadata.changes(), Arc::downgrade(&key_layouts)),
+            |(partitions, images, key_layouts), _, request| async move {
                 let Some(topic) = TopicId::from_slice(&request.topic_id) else {
                     return failure(ErrorCode::InvalidRequest, "the topic id is malformed");
                 };
@@ -87,7 +93,15 @@ impl DeadLetters {
                 }
 
                 let id = TopicPartition { topic, partition: PartitionIndex(request.partition) };
-                match append_as_leader(&partitions, id, request.batch).await {
+                let appended = async {
+                    let key_layouts = key_layouts.upgrade().ok_or_else(RequestError::shutting_down)?;
+                    let header = BatchHeader::check(&request.batch)
+                        .map_err(|error| RequestError::invalid(error.to_string()))?;
+                    let permit = key_layouts.watch(id).attach_to(Permit::default());
+                    key_layouts.store(id, header, request.batch.clone(), true).await?;
+                    append_as_leader(&partitions, id, request.batch, permit).await
+                };
+                match appended.await {
                     Ok(()) => response::Body::DeadLetters(DeadLettersResponse {}),
                     Err(error) => failure(error.code, error.message),
                 }

@@ -29,6 +29,7 @@ pub(crate) use self::store::is_temporary;
 use crate::archive::reader::ArchiveReader;
 use crate::cluster::ClusterView;
 use crate::coordinator::Coordinators;
+use crate::key_layouts::KeyLayouts;
 use crate::metrics::ShareMetrics;
 use crate::shutdown::Stopping;
 
@@ -46,6 +47,7 @@ pub(crate) struct ShareOptions {
     pub(crate) partitions: Partitions,
     pub(crate) coordinators: Coordinators,
     pub(crate) archive: Arc<ArchiveReader>,
+    pub(crate) key_layouts: Arc<KeyLayouts>,
     pub(crate) clock: SystemClock,
     pub(crate) metrics: ShareMetrics,
     pub(crate) memory_bytes: usize,
@@ -77,11 +79,19 @@ pub(crate) struct GroupAccount {
 
 impl Shares {
     pub(crate) fn start(options: ShareOptions, stopping: &Stopping) -> Arc<Shares> {
-        let ShareOptions { cluster, partitions, coordinators, archive, clock, metrics, memory_bytes } =
-            options;
+        let ShareOptions {
+            cluster,
+            partitions,
+            coordinators,
+            archive,
+            key_layouts,
+            clock,
+            metrics,
+            memory_bytes,
+        } = options;
         let shares = Arc::new(Shares {
             store: StateStore::start(&cluster, coordinators),
-            dead_letters: DeadLetters::start(&cluster, partitions, clock.clone()),
+            dead_letters: DeadLetters::start(&cluster, partitions, key_layouts, clock.clone()),
             letter_writers: Budget::new(rejected::WRITERS_MAX, rejected::WRITERS_PER_GROUP),
             memory: Budget::new(memory_bytes, memory_bytes / 2),
             accounts: Mutex::default(),

@@ -1,9 +1,5 @@
 //! The metadata cache: topic ids, partitions and leaders, refreshed when they are old or prove stale.
 
-mod key_sample;
-
-pub(crate) use key_sample::KeySample;
-
 use std::collections::HashMap;
 use std::sync::{Arc, RwLock};
 use std::time::{Duration, Instant};
@@ -21,7 +17,7 @@ use crate::connection::{BrokerChoice, Brokers, Connection, broker_error};
 use crate::error::Error;
 use crate::topic_ids::register_name;
 
-use key_sample::CachedKeySample;
+use crate::topic_partitioner::TopicPartitioner;
 
 /// How long a second broker may take to confirm that a topic was deleted or re-created.
 const DELETION_CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
@@ -47,8 +43,7 @@ pub(crate) struct TopicMetadata {
     pub timestamp_type: MessageTimestampType,
     /// The topic's `key.index.enable`.
     pub has_key_index: bool,
-    /// A refresh keeps the sample, unless the topic has a new id or more partitions.
-    pub key_sample: Arc<CachedKeySample>,
+    pub partitioner: TopicPartitioner,
     /// The broker that returned this metadata.
     reported_by: BrokerId,
     asked_at: Instant,
@@ -144,7 +139,7 @@ impl TopicMetadata {
             message_bytes_max: config.message_bytes_max,
             timestamp_type: config.timestamp_type,
             has_key_index: topic.has_key_index,
-            key_sample: Arc::default(),
+            partitioner: TopicPartitioner::decode(partitions.len() as u32, topic.keys),
             reported_by,
             asked_at: Instant::now(),
         })
@@ -483,9 +478,6 @@ impl Metadata {
         let mut topic = reply.topic?;
         if let Some(known) = self.cached_topic(name) {
             topic.keep_later_leaders(&known);
-            if topic.has_partitions_of(&known) {
-                topic.key_sample = Arc::clone(&known.key_sample);
-            }
         }
         let topic = Arc::new(topic);
         let mut topics = write_lock(&self.topics);

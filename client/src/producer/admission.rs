@@ -48,6 +48,10 @@ impl ProducerInner {
             self.check_record(&topic, partition, memory)?;
         }
 
+        if partition.is_none() && record.key.is_some() {
+            self.choose_hash(&topic.hash, &topic.metadata, backpressure).await;
+        }
+
         let permit = match backpressure {
             Backpressure::Wait => self.wait_for_memory(memory, || self.timeout_start(called_at)).await?,
             Backpressure::Refuse => {

@@ -44,6 +44,7 @@ fn forget_topic(producer: &ProducerInner, name: &str, why: &SendError) {
     // New workers start at sequence 0. If the topic exists after all, its leaders would drop those batches as
     // duplicates under the old producer id.
     producer.ids.store(Arc::default());
+    producer.hashes.forget(name);
     let mut topics = producer.topics.load().to_vec();
     topics.retain(|other| !Arc::ptr_eq(other, &topic));
     producer.topics.store(Arc::new(topics));

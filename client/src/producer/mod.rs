@@ -16,6 +16,7 @@ mod error;
 mod failures;
 mod flush;
 mod ids;
+mod key_hash;
 mod linger;
 mod load;
 mod obstacle;
@@ -67,6 +68,7 @@ use conditional::ConditionalAppends;
 use delivery::BatchCompletion;
 use failures::{CloneReports, Failures};
 use ids::ProducerIds;
+use key_hash::{ChosenHash, ChosenHashes};
 use linger::SharedLinger;
 use load::{HealthCheck, PartitionLoad, SendDelay};
 use partitioner::PartitionChoice;
@@ -225,6 +227,7 @@ impl ProducerBuilder {
             lookup_turn: tokio::sync::Mutex::default(),
             lookup_error: LastError::default(),
             ids: ArcSwap::default(),
+            hashes: ChosenHashes::default(),
             sweeper: OnceLock::new(),
             delivered: Arc::new(delivered),
             linger: Arc::default(),
@@ -271,6 +274,7 @@ struct ProducerInner {
     lookup_error: LastError,
     /// The id for partitions that are started from now on.
     ids: ArcSwap<ProducerIds>,
+    hashes: ChosenHashes,
     /// The task that looks for deleted topics; it starts with the first topic.
     sweeper: OnceLock<AbortHandle>,
     delivered: Arc<DeliveryState>,
@@ -286,6 +290,7 @@ struct ProducerInner {
 struct TopicQueues {
     metadata: Arc<TopicMetadata>,
     queues: Vec<Arc<PartitionQueue>>,
+    hash: Arc<ChosenHash>,
     known_since: Instant,
     is_refreshing: AtomicBool,
     /// Whether a refresh failed permanently, or a worker found the metadata wrong. The next record then waits for a new lookup.
@@ -390,7 +395,8 @@ impl Producer {
         let record = Record::tombstone(key.as_ref().to_vec());
         let topic = self.shared.topic(topic, Instant::now(), Backpressure::Wait).await?;
         self.shared.refresh_if_old(&topic);
-        match self.shared.options.partitioner.choose(&record, topic.metadata.partitions()) {
+        let hash = self.shared.choose_hash(&topic.hash, &topic.metadata, Backpressure::Wait).await;
+        match self.shared.options.partitioner.choose(&record, topic.metadata.partitions(), hash) {
             PartitionChoice::Partition(partition) => Ok(PartitionIndex(partition)),
             PartitionChoice::Sticky | PartitionChoice::Next => {
                 let why = "this producer's partitioner ignores keys: build it with Partitioner::KeyHash";
@@ -452,6 +458,9 @@ impl ProducerInner {
         let topic = find_topic(&topics, topic).filter(|topic| topic.is_usable())?;
         if self.is_closed.load(Ordering::Acquire) || self.check_record(topic, partition, memory).is_err() {
             return None;
+        }
+        if partition.is_none() && record.key.is_some() {
+            topic.hash.get(&topic.metadata)?;
         }
         let permit = self.delivered.memory.try_acquire_many(memory as u32).ok()?;
         Some(self.append(topic, partition, record, permit, None))
@@ -527,6 +536,7 @@ impl ProducerInner {
         let sticky = (Jitter::from_entropy().next_u64() % u64::from(metadata.partitions())) as u32;
         let known_since = Instant::now();
         let topic = Arc::new(TopicQueues {
+            hash: self.hashes.of(&metadata),
             metadata,
             queues,
             known_since,
@@ -611,7 +621,10 @@ impl ProducerInner {
         called_at: Option<Instant>,
     ) -> Result<Delivery, SendError> {
         let choice = match partition {
-            None => self.options.partitioner.choose(record, topic.metadata.partitions()),
+            None => {
+                let hash = topic.hash.get(&topic.metadata).unwrap_or_default();
+                self.options.partitioner.choose(record, topic.metadata.partitions(), hash)
+            }
             Some(partition) => PartitionChoice::Partition(partition.0),
         };
         let memory = permit.num_permits();

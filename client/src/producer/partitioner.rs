@@ -10,13 +10,12 @@ use quire_protocol::key_hash::KeyHash;
 #[derive(Clone, Default)]
 #[non_exhaustive]
 pub enum Partitioner {
-    /// By murmur2 of the key, as Kafka's Java client does. librdkafka does so only with `partitioner=murmur2_random`.
+    /// By the [hash that the topic's keys follow](crate::TopicPartitioner::hash), or else by murmur2, as Kafka's Java client does.
     /// Records without a key fill a batch of one partition, then one of the next partition. A partition that rejects records, is slow
     /// or has no leader is avoided while others accept records.
     #[default]
     KeyHash,
-    /// Like [`Partitioner::KeyHash`], with the hash of other clients. [`Client::topic_partitioner`](crate::Client::topic_partitioner)
-    /// finds the one that a topic's producers use.
+    /// Like [`Partitioner::KeyHash`], with this hash in every topic.
     Hash(KeyHash),
     /// One partition after the other, whatever the key.
     RoundRobin,
@@ -50,11 +49,11 @@ pub(super) enum PartitionChoice {
 }
 
 impl Partitioner {
-    /// Chooses where a record may go among `partitions` partitions, which must be at least 1.
-    pub(super) fn choose(&self, record: &Record, partitions: u32) -> PartitionChoice {
+    /// Chooses where a record may go among `partitions` partitions, which must be at least 1. `topic_hash` is the producer's choice.
+    pub(super) fn choose(&self, record: &Record, partitions: u32, topic_hash: KeyHash) -> PartitionChoice {
         match (self, &record.key) {
             (Partitioner::KeyHash, Some(key)) => {
-                PartitionChoice::Partition(partition_of_key(key, partitions))
+                PartitionChoice::Partition(topic_hash.partition(key, partitions).0)
             }
             (Partitioner::Hash(hash), Some(key)) => {
                 PartitionChoice::Partition(hash.partition(key, partitions).0)
@@ -68,34 +67,22 @@ impl Partitioner {
     }
 }
 
-/// Returns the partition that Kafka's default partitioner gives a key.
-fn partition_of_key(key: &[u8], partitions: u32) -> u32 {
-    KeyHash::Murmur2.partition(key, partitions).0
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn key_partition_is_in_range_and_stable() {
-        for count in [1, 2, 7, 10_000] {
-            for key in ["", "a", "abc", "21"] {
-                assert!(partition_of_key(key.as_bytes(), count) < count);
-            }
-        }
-        // toPositive(-973932308) = 1173551340
-        assert_eq!(partition_of_key(b"21", 1000), 340);
-    }
-
-    #[test]
     fn each_partitioner_makes_its_choice() {
+        // Kafka's toPositive(murmur2("21")) is 1173551340.
         let keyed = Record { key: Some("21".into()), ..Record::default() };
         let plain = Record::default();
-        assert_eq!(Partitioner::KeyHash.choose(&keyed, 1000), PartitionChoice::Partition(340));
-        assert_eq!(Partitioner::KeyHash.choose(&plain, 3), PartitionChoice::Sticky);
-        assert_eq!(Partitioner::RoundRobin.choose(&keyed, 3), PartitionChoice::Next);
+        assert_eq!(
+            Partitioner::KeyHash.choose(&keyed, 1000, KeyHash::Murmur2),
+            PartitionChoice::Partition(340)
+        );
+        assert_eq!(Partitioner::KeyHash.choose(&plain, 3, KeyHash::Murmur2), PartitionChoice::Sticky);
+        assert_eq!(Partitioner::RoundRobin.choose(&keyed, 3, KeyHash::Murmur2), PartitionChoice::Next);
         let beyond = Partitioner::Custom(Arc::new(|_, count| count + 1));
-        assert_eq!(beyond.choose(&plain, 3), PartitionChoice::Partition(1));
+        assert_eq!(beyond.choose(&plain, 3, KeyHash::Murmur2), PartitionChoice::Partition(1));
     }
 }

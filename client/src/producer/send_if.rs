@@ -1,16 +1,18 @@
 //! [`Producer::send_if`]: makes one batch of the records, and sends it after the records that are enqueued for its partition.
 
-use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use quire_protocol::batch::{BatchBuilder, Compression, HEADER_LEN, Record};
+use quire_protocol::key_hash::KeyHash;
 use quire_protocol::sync::lock;
 use quire_protocol::{ErrorCode, Offset, PartitionIndex, Timestamp, limits};
 use tokio::time::{Instant, timeout_at};
 use tracing::Span;
 
+use super::admission::Backpressure;
+use super::conditional::relied_on;
 use super::conditional::{Condition, ConditionalBatch, KeyPlacement, SendIfError};
 use super::delivery::BatchCompletion;
 use super::partitioner::{PartitionChoice, Partitioner};
@@ -54,7 +56,7 @@ impl Producer {
     /// - Records that were enqueued for the partition before the call are appended first. Concurrent calls have no order.
     /// - Under a condition on a key, at least one record must have that key, and the partitioner chooses its partition. Other
     ///   records without a key go there too.
-    /// - The append is refused if the key is in another partition, or if the topic's keys clearly follow another partitioner, such as
+    /// - The append is refused if the key has records in another partition, or if the topic's keys follow another partitioner, such as
     ///   librdkafka's. The error names the [`Partitioner`] to build the producer with.
     /// - Dropping the future does not cancel the append. [`Producer::flush`] waits for it, but only this call reports its error.
     ///
@@ -170,7 +172,10 @@ impl ConditionalSend {
             };
             let outdated = std::mem::replace(&mut topic, self.look_up().await?);
             let may_start_again = match topic.id == outdated.id {
-                true => topic.partitions() > outdated.partitions(),
+                true => {
+                    topic.partitions() > outdated.partitions()
+                        || !topic.partitioner.hashes().contains(outdated.partitioner.hashes())
+                }
                 false => !self.condition.expects_records(),
             };
             if !may_start_again {
@@ -213,13 +218,22 @@ impl ConditionalSend {
 
     async fn deliver_to(&self, topic: &Arc<TopicMetadata>, bytes: Bytes, now: Timestamp) -> Outcome {
         let ProducerInner { client, options, conditional, delivered, .. } = &*self.producer;
-        let place = |record: &Record| match options.partitioner.choose(record, topic.partitions()) {
+        let topic_hash = match self.condition.is_placed_by_key() {
+            true => {
+                self.producer.choose_hash(&self.producer.hashes.of(topic), topic, Backpressure::Wait).await
+            }
+            false => KeyHash::default(),
+        };
+        let own_hash =
+            matches!(options.partitioner, Partitioner::KeyHash | Partitioner::Hash(_)).then_some(topic_hash);
+        let place = |record: &Record| match options.partitioner.choose(record, topic.partitions(), topic_hash)
+        {
             PartitionChoice::Partition(partition) => Some(PartitionIndex(partition)),
             PartitionChoice::Sticky | PartitionChoice::Next => None,
         };
         let partition = self.condition.choose_partition(&self.records, place)?;
         let partition_count =
-            NonZeroU32::new(topic.partitions()).filter(|_| self.condition.is_placed_by_key());
+            relied_on(topic, own_hash).encode().filter(|_| self.condition.is_placed_by_key());
 
         let timeout = options.delivery_timeout;
         let deadline = self.called_at + timeout;
@@ -243,7 +257,7 @@ impl ConditionalSend {
             return Err(SendError::DeliveryTimeout { after: timeout, cause: None }.into());
         }
 
-        self.check_placement(&topic, partition, !self.condition.expects_records()).await?;
+        self.check_placement(&topic, partition, own_hash).await?;
 
         let completion = BatchCompletion::new(Arc::clone(&topic.name), partition, topic.timestamp_type);
         let condition = &self.condition;
@@ -260,10 +274,6 @@ impl ConditionalSend {
             timeout,
         };
         let delivery = batch.deliver(conditional, || delivered.counters.add_retried(records.into())).await;
-        // If the key is in another partition, a program that reads it and tries again would never end.
-        if matches!(delivery, Err(SendIfError::Conflict { current: None })) {
-            self.check_placement(&topic, partition, true).await?;
-        }
         let ack = delivery?;
         let timestamp = self.records.last().and_then(|last| last.timestamp).unwrap_or(now);
         Ok(completion.metadata(&ack, records - 1, timestamp))
@@ -274,17 +284,15 @@ impl ConditionalSend {
         &self,
         topic: &TopicMetadata,
         partition: PartitionIndex,
-        may_be_absent: bool,
+        hash: Option<KeyHash>,
     ) -> Result<(), SendError> {
         let ProducerInner { client, options, .. } = &*self.producer;
         // Without an index, the leader refuses the condition with advice.
         let (Some(key), true) = (self.condition.placed_key(), topic.has_key_index) else { return Ok(()) };
-        let is_custom = matches!(options.partitioner, Partitioner::Custom(_));
-        let placement = KeyPlacement { client, topic, key, partition, is_custom };
+        let placement = KeyPlacement { client, topic, key, partition, hash };
 
         let (after, deadline) = (options.delivery_timeout, self.called_at + options.delivery_timeout);
-        let check =
-            Box::pin(placement.check(may_be_absent, deadline.saturating_duration_since(Instant::now())));
+        let check = Box::pin(placement.check(deadline.saturating_duration_since(Instant::now())));
         match timeout_at(deadline, check).await {
             Ok(Err(cause)) if cause.is_retriable() => {
                 Err(SendError::DeliveryTimeout { after, cause: Some(Box::new(cause)) })

@@ -17,6 +17,7 @@ mod flushing;
 mod grouping;
 mod growing;
 mod health;
+mod key_layouts;
 mod managing;
 mod migrating;
 mod mirroring;

@@ -59,7 +59,7 @@ async fn reads_find_the_key_and_only_the_topics_partitioner_appends() {
     for (hash, name) in [(KeyHash::Crc32, "librdkafka"), (KeyHash::Fnv1a, "Sarama")] {
         let broker = start_broker().await;
         let client = broker.client();
-        let (fitting, by_default) = (producer(client, hash), client.producer().build());
+        let (fitting, by_murmur2) = (producer(client, hash), producer(client, KeyHash::Murmur2));
         produce(&fitting, keys_of(hash).take(KEYS), "first").await;
 
         let key = keys_of(hash).next().expect("a key");
@@ -70,13 +70,15 @@ async fn reads_find_the_key_and_only_the_topics_partitioner_appends() {
         let new_key = keys_of(hash).nth(KEYS).expect("a key");
         let last = client.latest("t", &key).await.expect("it can be read").map(|record| record.offset);
         for (key, last) in [(&key, None), (&key, last), (&new_key, None)] {
-            let message = refusal(append(&by_default, key, last).await);
+            let message = refusal(append(&by_murmur2, key, last).await);
             assert!(message.contains(name) && message.contains(&format!("KeyHash::{hash:?}")), "{message}");
         }
 
         assert!(append(&fitting, &key, None).await.is_err_and(|error| error.is_conflict()));
         append(&fitting, &key, last).await.expect("it holds");
-        append(&fitting, &new_key, None).await.expect("it holds");
+        append(&client.producer().build(), &new_key, None)
+            .await
+            .expect("a producer without settings follows the topic");
         assert_eq!(history(client, &key).await, ["first", "appended"]);
         assert_eq!(history(client, &new_key).await, ["appended"]);
     }
@@ -90,7 +92,8 @@ async fn a_client_that_saw_the_topic_empty_finds_its_first_key() {
 
     produce(&producer(client, KeyHash::Crc32), [key.clone()].into_iter(), "first").await;
     assert_eq!(history(client, &key).await, ["first"]);
-    refusal(append(&client.producer().build(), &key, None).await);
+    refusal(append(&producer(client, KeyHash::Murmur2), &key, None).await);
+    assert!(append(&client.producer().build(), &key, None).await.is_err_and(|error| error.is_conflict()));
 }
 
 /// A Rust service wrote the key, and the topic's newest keys all come from librdkafka.
@@ -103,7 +106,7 @@ async fn an_older_key_stays_in_its_murmur2_partition() {
     for number in 0..20 {
         produce(&by_crc32, keys_of(KeyHash::Crc32).skip(1 + number * 200).take(200), "other").await;
     }
-    assert_eq!(client.topic_partitioner("t").await.expect("found").partitions_of(key.as_bytes()).len(), 1);
+    assert_eq!(client.topic_partitioner("t").await.expect("found").hash(), None);
 
     assert_eq!(history(client, &key).await, ["first"]);
     refusal(append(&by_crc32, &key, None).await);
@@ -116,14 +119,18 @@ async fn a_key_of_mixed_producers_is_read_in_all_its_partitions() {
     let broker = start_broker().await;
     let (client, key) = (broker.client(), keys_of(KeyHash::Crc32).next().expect("a key"));
     let (older, newer) = (client.producer().build(), producer(client, KeyHash::Crc32));
-    for (producer, value, time) in [(&older, "a", 1), (&older, "b", 2), (&newer, "c", 3)] {
+    for (producer, value, time) in [(&older, "a", 1), (&newer, "b", 2), (&older, "c", 3)] {
         let record = Record::new(key.clone(), value).with_timestamp(Timestamp(time));
         producer.send("t", record).await.expect("acknowledged");
     }
 
     assert_eq!(history(client, &key).await, ["a", "b", "c"]);
     refusal(append(&older, &key, Some(Offset(1))).await);
-    append(&newer, &key, Some(Offset(0))).await.expect("it holds");
+    refusal(append(&newer, &key, Some(Offset(0))).await);
+
+    let last = Condition::last_offset(key.as_str(), Some(Offset(0)))
+        .in_partition(KeyHash::Crc32.partition(key.as_bytes(), PARTITIONS));
+    newer.send_if("t", [Record::new(key.clone(), "appended")], last).await.expect("it holds");
     let page = client.key_reader("t", &key).from(Offset(1)).next_page().await.expect("it can be read");
     assert_eq!(record_values(&page.expect("a page")), ["appended"]);
 }

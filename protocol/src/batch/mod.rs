@@ -39,4 +39,4 @@ pub use record::{Header, Record};
 pub use records::{RecordView, Records, RecordsError};
 pub use replacement::replace_records;
 pub use tracker::{EndedTransaction, TransactionTracker};
-pub use validation::{RecordRules, TimestampLimits, ValidationError, validate};
+pub use validation::{RecordRules, TimestampLimits, ValidationError, check_keys, validate};

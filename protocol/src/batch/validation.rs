@@ -11,6 +11,7 @@ use std::ops::RangeInclusive;
 use bytes::BytesMut;
 
 use crate::ids::Timestamp;
+use crate::key_layout::KeyCheck;
 use crate::limits;
 
 use super::header::{self, BatchHeader, HEADER_LEN, RewrittenFields};
@@ -89,7 +90,7 @@ impl ValidationError {
 }
 
 /// Checks the records of a batch whose `header` came from [`BatchHeader::check`], and repairs both if necessary. Returns the length
-/// of the records after decompression.
+/// of the records after decompression. It adds the keys to `keys`, so that they need no second walk.
 ///
 /// # Errors
 /// If the batch must be refused. It is unchanged then.
@@ -97,6 +98,7 @@ pub fn validate(
     header: &mut BatchHeader,
     batch: &mut BytesMut,
     rules: RecordRules,
+    mut keys: Option<&mut KeyCheck>,
 ) -> Result<usize, ValidationError> {
     let body = &batch[HEADER_LEN..];
     if header.compression == Compression::Lz4 {
@@ -120,6 +122,9 @@ pub fn validate(
         is_consecutive &= record.offset_delta == i64::from(index);
         if rules.needs_keys && record.key.is_none() && keyless.len() < limits::RECORD_ERRORS_MAX {
             keyless.push(index);
+        }
+        if let (Some(check), Some(key)) = (&mut keys, record.key) {
+            check.add(key);
         }
         record.each_header::<true>(|_, _| {})
     })?;
@@ -149,6 +154,18 @@ pub fn validate(
     }
     header.min_timestamp = Some(Timestamp(earliest));
     Ok(len)
+}
+
+/// Adds the keys of a valid or stored batch to `keys`. No reader gets the records after an unreadable one, so their keys do not count.
+pub fn check_keys(header: &BatchHeader, batch: &[u8], keys: &mut KeyCheck) {
+    if header.is_control {
+        return;
+    }
+    let body = &batch[HEADER_LEN..];
+    let _ = raw::each_record::<false>(header, body, limits::BATCH_DECOMPRESSED_BYTES_MAX, |_, record| {
+        keys.add(record.key.unwrap_or_default());
+        Ok(())
+    });
 }
 
 /// Returns a copy of the batch with consecutive offset deltas, and its old header.

@@ -29,6 +29,8 @@ pub const DELETION_PROTECTION_DOC: &str =
     "true: the topic refuses deletion, trims, and settings that would delete its records.";
 /// The setting that gives Kafka's `acks=1` its meaning in Kafka. Without it, such batches are acknowledged as with `acks=all`.
 pub const LEADER_ACKS: &str = "leader.acks.enable";
+/// The setting that names the hash by which Quire's producers and commands place a topic's keys.
+pub const KEY_PARTITIONER: &str = "key.partitioner";
 /// The setting that limits how far a record's timestamp may be ahead of the broker's clock.
 pub const TIMESTAMP_AFTER_MAX: &str = "message.timestamp.after.max.ms";
 /// The setting that limits how far a record's timestamp may be behind the broker's clock.

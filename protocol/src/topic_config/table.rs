@@ -5,8 +5,8 @@ use std::time::Duration;
 use super::setting::{Effect, InKafka, Setting, noted, parsed};
 use super::values::Values;
 use super::{
-    CleanupPolicy, DELETION_PROTECTION, DELETION_PROTECTION_DOC, KEY_INDEX, LEADER_ACKS, LONG_MAX,
-    MESSAGE_BYTES_MIN, MILLION, MessageTimestampType, SEGMENT_MS_MIN, Sync, THROTTLED_FOLLOWERS,
+    CleanupPolicy, DELETION_PROTECTION, DELETION_PROTECTION_DOC, KEY_INDEX, KEY_PARTITIONER, LEADER_ACKS,
+    LONG_MAX, MESSAGE_BYTES_MIN, MILLION, MessageTimestampType, SEGMENT_MS_MIN, Sync, THROTTLED_FOLLOWERS,
     THROTTLED_LEADERS, TIMESTAMP_AFTER_MAX, TIMESTAMP_BEFORE_MAX, archive, parse_flag, parse_in_range,
     parse_or_unlimited, parse_ratio,
 };
@@ -92,6 +92,11 @@ pub const SETTINGS: &[Setting] = &[
     .doc("true: each replica keeps an index by key, for reading one key and for appends with a condition on a key. It \
           costs disk space and some work for each record. Partitions cannot be added while it is on. An inherited \
           retention becomes unlimited, so that each key's history stays whole."),
+    noted(KEY_PARTITIONER, "auto", Values::OneOf(&["auto", "murmur2", "crc32", "fnv1a"]))
+        .effect(Effect::Always)
+        .doc("The hash by which the commands and the Rust client choose a key's partition. auto: the one that fits all of the \
+              topic's keys. Reads by key do not depend on this setting.")
+        .kafka(InKafka::Absent),
     noted(LEADER_ACKS, "false", Values::Flag)
         .effect(Effect::Always)
         .doc("true: the leader acknowledges Kafka's acks=1 without waiting for the followers, so a failover can lose \

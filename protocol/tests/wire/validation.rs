@@ -48,7 +48,7 @@ fn valid_record(offset_delta: i64) -> Vec<u8> {
 fn validate_and_read(batch: &[u8], rules: RecordRules) -> Result<Vec<RecordView>, ValidationError> {
     let (mut header, mut batch) =
         (BatchHeader::check(batch).expect("its header is right"), BytesMut::from(batch));
-    batch::validate(&mut header, &mut batch, rules)?;
+    batch::validate(&mut header, &mut batch, rules, None)?;
     // A batch does not store its lowest timestamp.
     assert_eq!(BatchHeader::check(&batch), Ok(BatchHeader { min_timestamp: None, ..header }));
     let mut keys = Vec::new();
@@ -74,7 +74,7 @@ proptest! {
     fn a_well_formed_batch_is_accepted_unchanged(records in vec(any_record(), 1..20), compression in any_compression()) {
         let built = build_batch(compression, &records);
         let (mut header, mut batch) = (BatchHeader::check(&built).expect("intact"), BytesMut::from(&built[..]));
-        let len = batch::validate(&mut header, &mut batch, RULES).expect("well formed");
+        let len = batch::validate(&mut header, &mut batch, RULES, None).expect("well formed");
         prop_assert_eq!(len, build_batch(Compression::None, &records).len() - batch::HEADER_LEN);
         prop_assert_eq!(batch, built);
     }
@@ -222,7 +222,7 @@ fn offsets_are_renumbered_unless_they_are_compressed() {
     let body = [valid_record(0), valid_record(0), valid_record(-700)].concat();
     let mut batch = BytesMut::from(forged_batch(&body, Compression::None, 3));
     let mut header = BatchHeader::check(&batch).expect("sealed");
-    batch::validate(&mut header, &mut batch, RULES).expect("Kafka accepts it");
+    batch::validate(&mut header, &mut batch, RULES, None).expect("Kafka accepts it");
     assert_eq!(
         batch,
         forged_batch(&[valid_record(0), valid_record(1), valid_record(2)].concat(), Compression::None, 3)
@@ -255,7 +255,7 @@ fn a_wrong_max_timestamp_is_replaced() {
         batch[35..43].copy_from_slice(&claimed.to_be_bytes());
         batch::seal(&mut batch);
         let mut header = BatchHeader::check(&batch).expect("sealed");
-        batch::validate(&mut header, &mut batch, RULES).expect("Kafka accepts it");
+        batch::validate(&mut header, &mut batch, RULES, None).expect("Kafka accepts it");
         assert_eq!((header.max_timestamp, batch.freeze()), (Timestamp(9), right));
     }
 }

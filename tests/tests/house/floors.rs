@@ -15,7 +15,7 @@ const MODULE_LAYERS: &[&[&str]] = &[
     &["mirror", "share"],
     &["archive"],
     &["restore_point"],
-    &["audit", "elections", "rebuild", "transactions"],
+    &["audit", "elections", "key_layouts", "rebuild", "transactions"],
     &["cluster"],
     &["coordinator", "oauth", "replication", "status", "traces", "usage"],
     &["raft"],

@@ -1,14 +1,10 @@
-//! Puts a key into the partition that the topic's own producers choose, and finds it there.
+//! Puts a key into the partition that the topic's own producers choose.
 
 use clap::ValueEnum;
-use futures_util::{StreamExt, TryStreamExt, stream};
-use quire_client::{Client, ConsumedRecord, Error, KeyHash, PartitionIndex, TopicPartitioner};
+use quire_client::{Client, KeyHash, TopicPartitioner};
 
-use crate::connect;
 use crate::failure::Failure;
-
-/// The lookups of one key that run at once.
-const CONCURRENT_LOOKUPS: usize = 16;
+use crate::{advice, connect};
 
 /// A partitioner on the command line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -31,10 +27,10 @@ impl From<HashArg> for KeyHash {
     }
 }
 
-/// Asks the topic's leaders for its partitioner.
+/// Returns the topic's partitioner, for a write.
 ///
 /// # Errors
-/// If the topic does not exist, or none of its leaders responds.
+/// If the topic does not exist, or no broker responds.
 pub async fn find(client: &Client, topic: &str) -> Result<TopicPartitioner, Failure> {
     client.topic_partitioner(topic).await.map_err(|error| connect::existing_topic_failure(topic, error))
 }
@@ -48,30 +44,34 @@ pub fn describe(hash: KeyHash) -> &'static str {
     }
 }
 
-/// Returns the failure of a write to a topic whose partitioner is unknown. The caller adds how to choose one.
-pub fn unknown_failure(topic: &str) -> Failure {
-    Failure::usage(format!(
-        "the keys of \"{topic}\" follow none of the known partitioners, so a key's partition is unknown"
-    ))
+/// Says which partitioner a topic has, as in `partitioner crc32`. Returns `None` for a topic without keys and without a setting.
+pub fn summarize(found: &TopicPartitioner) -> Option<String> {
+    let fitting = Vec::from_iter(found.fitting_hashes().into_iter().map(KeyHash::name));
+    let keys = match (found.is_checked(), fitting.is_empty()) {
+        (false, _) => "the brokers have not checked its keys".to_owned(),
+        (true, true) => "no known partitioner fits all its keys".to_owned(),
+        (true, false) => format!("its keys fit {}", fitting.join(" and ")),
+    };
+    match (found.configured_hash(), found.has_keys(), found.hash()) {
+        (None, false, _) => None,
+        (Some(hash), false, _) => Some(format!("partitioner {}, by key.partitioner", hash.name())),
+        (Some(hash), true, _) => Some(format!("partitioner {}, by key.partitioner; {keys}", hash.name())),
+        (None, true, Some(hash)) => Some(format!("partitioner {}", describe(hash))),
+        (None, true, None) => Some(format!("partitioner undecided: {keys}")),
+    }
 }
 
-/// Returns the key's last record in each of these partitions that has one, oldest first. The topic needs a key index.
-///
-/// # Errors
-/// As [`Client::latest`].
-pub async fn last_records(
-    client: &Client,
-    topic: &str,
-    key: &[u8],
-    partitions: Vec<PartitionIndex>,
-) -> Result<Vec<ConsumedRecord>, Error> {
-    let read = |partition| {
-        let reader = client.key_reader(topic, key).partition(partition);
-        async move { reader.latest().await }
+/// Returns the failure of a write to a topic whose keys do not decide the hash. The caller adds how to choose one for this write.
+pub fn unknown_failure(topic: &str, found: &TopicPartitioner) -> Failure {
+    let fitting = found.fitting_hashes();
+    let why = match (found.is_checked(), fitting.is_empty()) {
+        (false, _) => "are not checked yet".to_owned(),
+        (true, true) => "follow none of the known partitioners".to_owned(),
+        (true, false) => {
+            format!("fit {}", Vec::from_iter(fitting.iter().map(|hash| hash.name())).join(" and "))
+        }
     };
-    let found: Vec<_> = stream::iter(partitions).map(read).buffered(CONCURRENT_LOOKUPS).try_collect().await?;
-
-    let mut records = Vec::from_iter(found.into_iter().flatten());
-    records.sort_by_key(|record| record.timestamp);
-    Ok(records)
+    let set = advice!("topic alter {} --config key.partitioner=HASH", topic);
+    Failure::usage(format!("the keys of \"{topic}\" {why}, so a key's partition is unknown"))
+        .hint(format!("name the hash of its producers once (murmur2 for Java, crc32 for librdkafka, fnv1a for Sarama): {set}"))
 }

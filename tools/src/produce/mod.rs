@@ -107,7 +107,7 @@ pub struct ProduceArgs {
     /// Write to this partition [default: chosen by key]
     #[arg(short, long, value_name = "N")]
     partition: Option<u32>,
-    /// How a key's partition is chosen [default: as the topic's newest keys are placed, or else murmur2]
+    /// How a key's partition is chosen [default: as the topic's keys are placed; murmur2 if it has none]
     #[arg(long, value_enum, value_name = "NAME", conflicts_with_all = ["partition", "keep_partitions"])]
     partitioner: Option<HashArg>,
     /// Write each line of ndjson to the partition in its field "partition"
@@ -316,6 +316,7 @@ enum StopReason {
     /// The line has a key, and the topic's partitioner is unknown.
     UnknownPartition {
         line: u64,
+        failure: Failure,
     },
     Interrupted,
 }
@@ -470,7 +471,10 @@ impl<'a> ProduceRun<'a> {
         let partition = self.args.partition.or(read.input.partition);
         let (line, record) = self.complete_record(read);
         if record.key.is_some() && self.placement.is_unknown() {
-            return Err(StopReason::UnknownPartition { line });
+            return Err(StopReason::UnknownPartition {
+                line,
+                failure: self.placement.unknown_failure(&self.args.topic),
+            });
         }
         let topic = &self.args.topic;
         let enqueued = match partition {
@@ -726,7 +730,7 @@ impl ResumePoint {
                 }
                 (line, failure)
             }
-            StopReason::UnknownPartition { line } => (line, placement::unknown_failure(&args.topic)),
+            StopReason::UnknownPartition { line, failure } => (line, failure),
             StopReason::Interrupted => return Failure::failed("interrupted"),
         };
         if line == 1 && self.acknowledged == 0 && skipping.is_empty() {

@@ -46,18 +46,17 @@ impl KeyPlacement {
         topic: &str,
         key: &[u8],
     ) -> Result<Option<PartitionIndex>, Failure> {
-        let candidates = self.found.map(|found| found.partitions_of(key)).unwrap_or_default();
-        if candidates.len() < 2 {
+        if self.found.as_ref().is_none_or(|found| found.partitions_of(key).len() < 2) {
             return Ok(None);
         }
 
-        let found = match partitioner::last_records(client, topic, key, candidates).await {
-            // A conditional write needs only the permission to produce.
+        let found = match client.key_reader(topic, key).last_records().await {
+            // The producer decides whether this write can do without the permission to consume.
             Err(error) if error.code() == Some(ErrorCode::NotAuthorized) => Vec::new(),
             found => found.map_err(|error| connect::existing_topic_failure(topic, error))?,
         };
         match Vec::from_iter(found.iter().map(|record| record.partition))[..] {
-            [] if self.is_unknown() => Err(unknown_failure(topic)),
+            [] if self.is_unknown() => Err(self.unknown_failure(topic)),
             [] => Ok(None),
             [partition] => Ok(Some(partition)),
             ref several => Err(Failure::failed(format!(
@@ -67,9 +66,10 @@ impl KeyPlacement {
             .hint("name the one that counts with --partition N")),
         }
     }
-}
 
-pub(super) fn unknown_failure(topic: &str) -> Failure {
-    partitioner::unknown_failure(topic)
-        .hint("name the partition with --partition N, or choose a hash with --partitioner")
+    pub(super) fn unknown_failure(&self, topic: &str) -> Failure {
+        let found = self.found.as_ref().expect("only the topic's keys can leave the hash unknown");
+        partitioner::unknown_failure(topic, found)
+            .hint("or name the partition with --partition N, or a hash for this command with --partitioner")
+    }
 }

@@ -78,3 +78,45 @@ fn records_without_keys_do_not_hide_the_partitioner() {
     dev.home.run_with_stdin(&words("produce t --key-separator ="), keyed("second"));
     assert_eq!(keyed_places(), original);
 }
+
+#[test]
+fn a_topic_that_grows_twice_keeps_its_partitioner() {
+    let dev = Dev::with_partitions("t", "3");
+    for partitions in [5, 8] {
+        dev.home.run_with_stdin(&words("produce t --key-separator = --partitioner crc32"), keyed("value"));
+        dev.home.stdout(&words(&format!("topic alter t --partitions {partitions}")));
+    }
+    dev.home.run_with_stdin(&words("produce t --key-separator ="), keyed("value"));
+
+    let described = dev.home.stdout(&words("topic describe t"));
+    assert!(described.contains("partitioner crc32"), "{described}");
+}
+
+#[test]
+fn the_setting_decides_between_two_producers() {
+    let dev = Dev::with_partitions("t", "6");
+    for hash in ["murmur2", "crc32"] {
+        dev.home
+            .run_with_stdin(&["produce", "t", "--key-separator", "=", "--partitioner", hash], keyed("value"));
+    }
+    let original = places(&dev, "t");
+    let refusal = dev.home.expect_failure(&words("produce t --key key-3 value"), 2);
+    assert!(refusal.contains("key.partitioner=HASH"), "{refusal}");
+
+    dev.home.stdout(&words("topic alter t --config key.partitioner=crc32"));
+    dev.home.run_with_stdin(&words("produce t --key-separator ="), keyed("value"));
+    assert_eq!(places(&dev, "t"), original);
+}
+
+#[test]
+fn a_copy_asks_if_its_source_and_destination_disagree() {
+    let dev = Dev::start();
+    dev.home.stdout(&words("topic create source copy --partitions 6"));
+    dev.home.run_with_stdin(&words("produce source --key-separator = --partitioner crc32"), keyed("value"));
+    dev.home.stdout(&words("produce copy --key test value"));
+
+    let refusal = dev.home.expect_failure(&words("replay source --flat-out --into copy"), 2);
+    assert!(refusal.contains("crc32") && refusal.contains("--partitioner"), "{refusal}");
+    dev.home.stdout(&words("replay source --flat-out --into copy --partitioner crc32"));
+    assert!(places(&dev, "copy").is_superset(&places(&dev, "source")));
+}

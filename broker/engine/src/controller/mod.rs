@@ -248,6 +248,9 @@ impl Controller {
             }
             Request::ChangeThrottles(request) => empty_response(throttles::change(image, request)?),
             Request::RaiseLevel { level } => empty_response(features::raise_level(image, level)?),
+            Request::Keys(request) => {
+                empty_response(Vec::from_iter(topics::keys::decide(image, now, &request)))
+            }
             Request::DeleteTopic { name } => {
                 let (id, record) = topics::delete(image, now, &name)?;
                 Ok(Decision { records: vec![record], response: Response::TopicDeleted { id } })

@@ -15,6 +15,7 @@ use super::image::tokens::TokenIssuer;
 use super::image::{Acl, KafkaAddress, Partition, Topic};
 use super::mirrors::{MirrorReport, MirrorRequest};
 use super::partitions::throttles::ChangeThrottles;
+use super::topics::keys::KeysRequest;
 use super::topics::soft_deletion::DeletionRequest;
 use super::{Level, Record};
 use crate::replication::Handover;
@@ -192,6 +193,8 @@ pub enum Request {
         /// Partitions below `partitions` whose logs the broker cannot open at present.
         missing: BTreeSet<PartitionIndex>,
     },
+    /// Reports which hashes fit a topic's keys.
+    Keys(KeysRequest),
     /// Starts, extends or promotes mirrors.
     Mirror(MirrorRequest),
     /// Stores leaders' reports about mirrored partitions. Stale and repeated ones are ignored.

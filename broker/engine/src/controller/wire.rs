@@ -29,6 +29,7 @@ use super::image::tokens::TokenIssuer;
 use super::image::{Acl, KafkaAddress, Partition, Topic};
 use super::mirrors::{MirrorReport, MirrorRequest};
 use super::partitions::throttles::ChangeThrottles;
+use super::topics::keys::KeysRequest;
 use super::topics::soft_deletion::DeletionRequest;
 use super::{
     AlterTopic, ChangeInSync, CreateTopic, Level, Reassign, Record, Refusal, RegisterBroker, Request,
@@ -163,6 +164,7 @@ impl Request {
                 partitions,
                 missing: missing.into_iter().map(|index| index.0).collect(),
             }),
+            Request::Keys(request) => Body::Keys(request.into_wire()),
             Request::ChangeAcls(change) => Body::ChangeAcls(sent::ChangeAcls {
                 add: change.add.iter().map(Into::into).collect(),
                 remove: change.remove.iter().map(Into::into).collect(),
@@ -335,6 +337,7 @@ impl Request {
                 partitions: sent.partitions,
                 missing: sent.missing.into_iter().map(PartitionIndex).collect_set(),
             },
+            Body::Keys(sent) => Request::Keys(KeysRequest::from_wire(sent)?),
             Body::ChangeAcls(sent) => Request::ChangeAcls(AclChange {
                 add: sent.add.into_iter().map(decode_acl_binding).try_collect_set()?,
                 remove: sent.remove.into_iter().map(decode_acl_binding).try_collect_set()?,

@@ -137,6 +137,11 @@ impl Permit {
     pub fn owned_by(self, owner: ProducerOwner) -> Permit {
         Permit { owner, ..self }
     }
+
+    /// Keeps `token` for as long as the memory, so that its owner can wait for the batch's write.
+    pub fn holding(self, token: Arc<()>) -> Permit {
+        Permit { _memory: Some(Arc::new((self._memory, token))), ..self }
+    }
 }
 
 impl From<Reservation> for Permit {

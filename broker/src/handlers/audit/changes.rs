@@ -178,6 +178,7 @@ pub(super) fn of_metadata(image: &Image, request: &Request) -> Vec<Event> {
         | Request::PrepareDeadLetters { .. }
         | Request::Deletion(DeletionRequest::Expire(_))
         | Request::ChangeInSync(_)
+        | Request::Keys(_)
         | Request::Restore(_)
         | Request::ReportSuspect { .. }
         | Request::AllocateProducerIds { .. }

@@ -198,6 +198,7 @@ impl BatchReceiver<'_> {
             };
             for batch in self.validator.validate(vec![batch]).await? {
                 let batch = batch.map_err(RequestError::from)?;
+                self.appender.store_key_layout(&batch).await?;
                 self.appender.join_transaction(&batch.header).await?;
                 let trace = self.appender.start_trace(&batch);
                 if self.header.acks != Acks::None {
@@ -228,7 +229,7 @@ impl BatchReceiver<'_> {
             true => check_transactional_batch(&batch)?,
             false => check_stream_batch(&batch, self.header.producer)?,
         };
-        Ok(Batch { header, bytes: batch, permit })
+        Ok(Batch { header, bytes: batch, permit, keys: self.appender.watch_keys() })
     }
 }
 

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use quinn::WriteError;
 use quire_protocol::batch::ProducerIdentity;
 use quire_protocol::condition::ConditionalAttempt;
+use quire_protocol::key_layout::Placement;
 use quire_protocol::stream::{Ack, Acks, Answer, ConditionHeader, Opened, ProduceHeader};
 use quire_protocol::{ErrorCode, Offset, PartitionIndex};
 use quire_transport::SendStream;
@@ -131,8 +132,15 @@ impl ConditionalBatch<'_> {
             let message = format!("\"{}\" was deleted and created again", topic.name);
             return Err(Error::broker(ErrorCode::UnknownTopic, message));
         }
-        if self.partition_count.is_some_and(|count| count.get() < topic.partitions()) {
-            let message = format!("\"{}\" has more partitions now, so the key may have moved", topic.name);
+        let is_outdated = |used: Placement| {
+            used.partitions < topic.partitions()
+                || (topic.partitioner.is_checked() && !topic.partitioner.hashes().contains(used.hashes))
+        };
+        if self.partition_count.map(Placement::decode).is_some_and(is_outdated) {
+            let message = format!(
+                "\"{}\" has more partitions or another partitioner now, so the key may have moved",
+                topic.name
+            );
             return Err(Error::broker(ErrorCode::InvalidPartitionCount, message));
         }
         self.topic = topic;

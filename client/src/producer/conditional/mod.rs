@@ -17,5 +17,5 @@ mod tests;
 pub(super) use attempt::ConditionalBatch;
 pub use condition::Condition;
 pub use error::SendIfError;
-pub(super) use placement::KeyPlacement;
+pub(super) use placement::{KeyPlacement, relied_on};
 pub(super) use pool::ConditionalAppends;

@@ -9,7 +9,7 @@ mod undelete;
 use std::collections::BTreeMap;
 
 use clap::{Args, Subcommand};
-use quire_client::{Client, ErrorCode, NewTopic, PartitionDescription, TopicDescription};
+use quire_client::{Client, ErrorCode, KeyHash, NewTopic, PartitionDescription, TopicDescription};
 use quire_command::CommandFuture;
 use quire_command::advice;
 use quire_command::archive;
@@ -20,6 +20,7 @@ use quire_command::flags::JsonArg;
 pub use quire_command::flags::parse_key_value;
 use quire_command::mirror::{self, CopySummary};
 use quire_command::output::{self, Align, Palette, Table, counted, thousands};
+use quire_command::partitioner;
 use quire_command::topic::partitions::{
     Remark, count_offline, count_under_replicated, has_known_offsets, record_count, remark,
     unresponsive_warning,
@@ -238,12 +239,17 @@ async fn describe(client: &Client, args: &DescribeArgs) -> Result<(), Failure> {
         let admin = client.admin();
         let (described, mirror) = tokio::join!(admin.describe_topic(name), mirror::find_one(&admin, name));
         let topic = described.map_err(|error| connect::topic_failure(name, error))?;
-        let archive = archive::find_topic(&admin, &topic).await;
+        let (archive, keys) =
+            tokio::join!(archive::find_topic(&admin, &topic), client.describe_partitioner(name));
+        let keys = keys.ok();
         if args.output.json {
             let mirror = mirror.map(|it| SummaryJson::new(&[&it]));
             output::print_json(&TopicJson {
                 mirror,
                 archive: archive.as_ref().map(ArchiveJson::new),
+                partitioner: keys
+                    .and_then(|it| it.hash().filter(|_| it.has_keys()).or(it.configured_hash()))
+                    .map(KeyHash::name),
                 ..TopicJson::from(&topic)
             })?;
             continue;
@@ -252,6 +258,9 @@ async fn describe(client: &Client, args: &DescribeArgs) -> Result<(), Failure> {
         output::print(&format!("{gap}{}", format_topic(&topic, output::is_verbose(), Palette::stdout())))?;
         if let Some(warning) = unresponsive_warning(&topic) {
             output::print(&format!(" {}\n", Palette::stdout().warning(&format!("! {warning}"))))?;
+        }
+        if let Some(keys) = keys.as_ref().filter(|_| mirror.is_none()).and_then(partitioner::summarize) {
+            output::print(&format!(" {keys}\n"))?;
         }
         if let Some(mirror) = mirror {
             output::print(&format!(
@@ -451,6 +460,8 @@ struct TopicJson<'a> {
     mirror: Option<SummaryJson>,
     #[serde(skip_serializing_if = "Option::is_none")]
     archive: Option<ArchiveJson>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    partitioner: Option<&'static str>,
 }
 
 #[derive(Serialize)]
@@ -497,6 +508,7 @@ impl<'a> From<&'a TopicDescription> for TopicJson<'a> {
             partitions: topic.partitions.iter().map(PartitionJson::from).collect(),
             mirror: None,
             archive: None,
+            partitioner: None,
         }
     }
 }

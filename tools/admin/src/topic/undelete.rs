@@ -227,12 +227,21 @@ async fn describe_newcomer(client: &Client, undeleted: Option<&UndeletedTopic>) 
         "{into} --flat-out --keep-newer-keys --skip-copied {}",
         undeletion::replay_offsets(undeleted)
     );
-    // The replay asks for a choice if it can neither follow the topic's keys nor keep the partitions.
-    if let (Some(newcomer), Ok(found)) = (&described, client.topic_partitioner(&undeleted.name).await)
-        && found.hash().is_none()
-        && found.partitions() as usize != newcomer.partitions.len()
+    // The replay asks for a choice if the two topics disagree, or if it can neither follow their keys nor keep the partitions.
+    if let (Ok(found), Ok(newcomer)) =
+        (client.topic_partitioner(&undeleted.name).await, client.topic_partitioner(&name).await)
     {
-        flags += " --partitioner murmur2";
+        match found.hash().filter(|_| found.has_keys()) {
+            Some(hash) if newcomer.has_keys() && newcomer.hash() != Some(hash) => {
+                flags += &format!(" --partitioner {}", hash.name())
+            }
+            None if found.partitions() != newcomer.partitions()
+                && (found.hash().is_none() || newcomer.hash().is_none()) =>
+            {
+                flags += " --partitioner murmur2";
+            }
+            _ => {}
+        }
     }
 
     // The count lacks the last records if they are not committed yet.

@@ -122,8 +122,7 @@ impl Copy {
         })
     }
 
-    /// Uses the chosen partitioner, or else that of the destination's keys. A destination without keys gets that of the source, which
-    /// `client` reads.
+    /// Uses the chosen partitioner, or else the one that the destination and the source agree on. `client` reads the source.
     ///
     /// # Errors
     /// If a topic cannot be looked up, or nothing shows where the destination's keys belong.
@@ -137,19 +136,31 @@ impl Copy {
             return Ok(Copy { hash: chosen.unwrap_or(CopyPartitioner::Murmur2).hash(), ..self });
         }
         let destination = partitioner::find(&self.client, &self.topic).await?;
-        if destination.has_keys() && destination.hash().is_some() {
-            return Ok(Copy { hash: destination.hash(), ..self });
+        if let Some(hash) = destination.configured_hash() {
+            return Ok(Copy { hash: Some(hash), ..self });
         }
 
-        let source = partitioner::find(client, source).await?;
-        let hash = match (destination.has_keys(), source.hash()) {
-            (false, Some(hash)) => Some(hash),
-            _ if source.partitions() == self.partitions => None,
-            (false, None) => Some(KeyHash::Murmur2),
-            (true, _) => {
-                let advice = format!("choose one with {}", self.partitioner_option());
-                return Err(partitioner::unknown_failure(&self.topic).hint(advice));
+        let origin = partitioner::find(client, source).await?;
+        let [from, to] = [&origin, &destination].map(|found| found.hash().filter(|_| found.has_keys()));
+        let advice = format!("choose one for this copy with {}", self.partitioner_option());
+        let hash = match (from, to) {
+            (Some(from), Some(to)) if from != to => {
+                let what = format!(
+                    "the keys of \"{source}\" follow the partitioner {}, and those of \"{}\" follow {}",
+                    from.name(),
+                    self.topic,
+                    to.name()
+                );
+                return Err(Failure::usage(what).hint(advice));
             }
+            (_, Some(hash)) => Some(hash),
+            (Some(hash), None) if destination.fitting_hashes().contains(&hash) => Some(hash),
+            _ if !origin.has_keys() && !destination.has_keys() => Some(KeyHash::Murmur2),
+            _ if origin.partitions() == self.partitions => None,
+            _ if destination.has_keys() => {
+                return Err(partitioner::unknown_failure(&self.topic, &destination).hint(advice));
+            }
+            _ => return Err(partitioner::unknown_failure(source, &origin).hint(advice)),
         };
         Ok(Copy { hash, ..self })
     }

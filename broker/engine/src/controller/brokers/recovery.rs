@@ -96,6 +96,10 @@ fn recover_topic(before: &Topic, survivor: BrokerId) -> (Topic, RecoveredTopic) 
         ));
     }
     topic.replicas = 1;
+    // The survivor's metadata may be older than its logs, so its keys are checked again.
+    if let Some(keys) = topic.keys.as_mut().map(Arc::make_mut).filter(|keys| !keys.layout.hashes.is_empty()) {
+        keys.unscanned = before.partitions.iter().map(|partition| partition.index).collect_set();
+    }
     // No files are expected for partitions that had no replica here.
     topic.held.retain(|broker, _| *broker == survivor);
     if let Some(held) = topic.held.get_mut(&survivor) {

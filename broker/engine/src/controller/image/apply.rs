@@ -66,12 +66,25 @@ impl Image {
                     renamed_id: None,
                     undeletion: None,
                     stored_origin: *origin,
+                    keys: None,
                 };
                 topic.add_partitions(partitions)?;
                 return self.create_topic(topic);
             }
             Record::TopicPartitionsAdded { id, partitions } => {
-                return self.change_topic(*id, |topic| topic.add_partitions(partitions));
+                return self.change_topic(*id, |topic| {
+                    if let Some(keys) = topic.keys.as_mut().map(Arc::make_mut) {
+                        let earlier = keys.layout.earlier_counts.iter().copied();
+                        keys.layout.earlier_counts = earlier.chain([topic.partitions.len() as u32]).collect();
+                    }
+                    topic.add_partitions(partitions)
+                });
+            }
+            Record::TopicKeysChanged { id, keys } => {
+                return self.change_topic(*id, |topic| {
+                    topic.keys = topic.may_have_key_layout().then(|| Arc::clone(keys));
+                    Ok(())
+                });
             }
             Record::PartitionsChanged { id, partitions } => {
                 return self.change_topic(*id, |topic| topic.change_partitions(partitions));
@@ -90,6 +103,9 @@ impl Image {
                     Arc::make_mut(topic.mirror.get_or_insert_default()).apply(change);
                     if matches!(change, MirrorChange::Returned(_)) {
                         topic.replace_origin(Origin::Returned);
+                    }
+                    if !topic.may_have_key_layout() {
+                        topic.keys = None;
                     }
                     Ok(())
                 });

@@ -22,6 +22,8 @@ pub enum Feature {
     DoubtfulEpochs,
     /// A group's stored starts and losses. An older coordinator would stop at their records.
     GroupLosses,
+    /// The hashes that fit a topic's keys. An older leader would append records without checking their keys.
+    KeyLayouts,
 }
 
 impl Level {
@@ -41,7 +43,7 @@ impl Feature {
     /// Returns the lowest level that has this feature.
     pub fn level(self) -> Level {
         match self {
-            Feature::DoubtfulEpochs | Feature::GroupLosses => Level(8),
+            Feature::DoubtfulEpochs | Feature::GroupLosses | Feature::KeyLayouts => Level(8),
         }
     }
 }

@@ -10,6 +10,7 @@ pub mod doubtful_epochs;
 pub mod events;
 pub(super) mod features;
 pub(super) mod group_configs;
+pub mod keys;
 mod legacy;
 pub mod logins;
 pub mod marks;
@@ -41,6 +42,7 @@ use archive::ArchiveState;
 use events::Events;
 use features::Level;
 use group_configs::StoredGroupConfig;
+use keys::TopicKeys;
 use logins::Logins;
 use marks::BrokerMarks;
 use mirrors::{CopiedTopic, Selection, TopicMirror};
@@ -181,6 +183,8 @@ pub struct Topic {
     pub undeletion: Option<Arc<Undeletion>>,
     /// `None` if the topic was stored below feature level 6. See [`Topic::origin`].
     pub stored_origin: Option<Origin>,
+    /// `None` while the leaders do not check the topic's keys. See [`Topic::key_layout`].
+    pub keys: Option<Arc<TopicKeys>>,
 }
 
 /// The partition logs of a topic that a broker has, or once had, on disk.

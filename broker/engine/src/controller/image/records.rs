@@ -16,6 +16,7 @@ use super::archive::ArchiveChange;
 use super::doubtful_epochs::DoubtfulEpochs;
 use super::events::Event;
 use super::features::Level;
+use super::keys::TopicKeys;
 use super::logins::LoginRecord;
 use super::marks::BrokerMarks;
 use super::mirrors::{CopyNote, MirrorChange, Selection};
@@ -223,6 +224,13 @@ pub enum Record {
         /// Partitions whose logs the broker lacks, unless an earlier record reported those logs.
         missing: BTreeSet<PartitionIndex>,
     },
+    /// Replaces the facts about a topic's keys.
+    TopicKeysChanged {
+        /// The topic.
+        id: TopicId,
+        /// The new facts.
+        keys: Arc<TopicKeys>,
+    },
     /// A broker was allocated the producer ids from the previous `next` up to this one.
     ProducerIdsAllocated {
         /// The broker.
@@ -423,6 +431,10 @@ impl Record {
                 partitions,
                 missing: missing.into_iter().map(|index| index.0).collect(),
             }),
+            Record::TopicKeysChanged { id, keys } => Body::TopicKeysChanged(stored::TopicKeysChanged {
+                topic_id: id.0.to_vec(),
+                keys: Some(keys.to_stored()),
+            }),
             Record::ProducerIdsAllocated { broker, next } => {
                 Body::ProducerIdsAllocated(stored::ProducerIdsAllocated { broker_id: broker.0, next })
             }
@@ -534,6 +546,10 @@ impl Record {
                 broker: BrokerId(record.broker_id),
                 partitions: record.partitions,
                 missing: record.missing.into_iter().map(PartitionIndex).collect_set(),
+            },
+            Body::TopicKeysChanged(record) => Record::TopicKeysChanged {
+                id: decode_topic_id(&record.topic_id)?,
+                keys: Arc::new(TopicKeys::from_stored(record.keys.unwrap_or_default())),
             },
             Body::ProducerIdsAllocated(record) => {
                 Record::ProducerIdsAllocated { broker: BrokerId(record.broker_id), next: record.next }

@@ -13,6 +13,7 @@ use quire_protocol::{BrokerId, CollectBTree, PartitionIndex, Timestamp, TopicId,
 use super::archive::ArchiveState;
 use super::events::{Event, Events};
 use super::features::Level;
+use super::keys::TopicKeys;
 use super::logins::Logins;
 use super::marks::BrokerMarks;
 use super::mirrors::{CopiedTopic, Selection, TopicMirror};
@@ -199,6 +200,7 @@ impl Topic {
             public_id: self.renamed_id.map(|id| id.0.to_vec()),
             undeletion: self.undeletion.as_deref().map(Undeletion::to_stored),
             origin: Origin::to_stored(self.stored_origin),
+            keys: self.keys.as_deref().map(TopicKeys::to_stored),
         }
     }
 
@@ -231,6 +233,7 @@ impl Topic {
             renamed_id: stored.public_id.as_deref().map(decode_topic_id).transpose()?,
             undeletion: stored.undeletion.map(Undeletion::from_stored).transpose()?.map(Arc::new),
             stored_origin: Origin::from_stored(stored.origin),
+            keys: stored.keys.map(TopicKeys::from_stored).map(Arc::new),
         })
     }
 }

@@ -2,9 +2,11 @@
 //!
 //! [`soft_deletion`] keeps deleted topics for a while, [`deleted_replicas`] keeps their replicas, and [`undeletion`] brings them back.
 //! `protection` refuses to delete the records of protected topics, and [`restore`] takes topics from the archive.
+//! [`keys`] decides which hashes fit a topic's keys.
 
 pub(super) mod dead_letters;
 pub mod deleted_replicas;
+pub mod keys;
 mod protection;
 pub mod restore;
 pub(super) mod settings;
@@ -68,8 +70,9 @@ pub(super) fn create(
     let mut partitions = assign_replicas(image, random, None, 0..request.partitions, replicas, chosen)?;
     inherit_leader_epochs(image, &request.name, &mut partitions);
     let origin = Some(origin_of_new_topic(image, &request.name));
+    let keys = keys::of_new_topic(image, id, &request.name);
     let name = request.name.into();
-    let records = vec![Record::TopicCreated {
+    let mut records = vec![Record::TopicCreated {
         id,
         name,
         replicas,
@@ -80,6 +83,7 @@ pub(super) fn create(
         creator: request.creator,
         origin,
     }];
+    records.extend(keys);
     if image.archive().is_some() {
         archive::check_settings(
             image,

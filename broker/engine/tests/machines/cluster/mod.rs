@@ -9,6 +9,7 @@ mod election;
 mod features;
 mod frozen;
 mod group_configs;
+mod keys;
 mod membership;
 mod mirrors;
 mod operators;

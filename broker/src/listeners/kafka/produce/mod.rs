@@ -260,7 +260,14 @@ async fn validate_batches<'a>(
     let mut passed = Vec::with_capacity(results.len());
     for ((sent, appender), result) in sent.zip(appenders).zip(results) {
         match result {
-            Ok(batch) => passed.push((appender, batch)),
+            Ok(batch) => {
+                // An error for this batch alone would let the connection's later batches overtake it.
+                appender
+                    .store_key_layout(&batch)
+                    .await
+                    .map_err(|error| CloseReason::rejected(error.message))?;
+                passed.push((appender, batch));
+            }
             Err(error) => {
                 let mut rejection = Rejection::of_records(error, appender.partition.log_start());
                 rejection.records.truncate(*record_errors_left);
@@ -409,17 +416,15 @@ impl<'a> BatchChecker<'a, '_> {
             is_behind_rejected: behind_rejected.is_some(),
             log_start: partition.log_start(),
         };
-        let batch = UnvalidatedBatch {
-            batch: Batch { header, bytes, permit },
-            needs_keys: config.cleanup.compacts(),
-            timestamps: partition.timestamp_limits(),
-        };
+        let (needs_keys, timestamps) = (config.cleanup.compacts(), partition.timestamp_limits());
         // Sarama and aiokafka send `acks=1` by default, so that value does not show that anybody accepts a loss at a failover.
         let acks = match acks {
             Acks::Leader if !topic.is_ok_and(|topic| topic.has_leader_acks) => Acks::All,
             requested => requested,
         };
-        self.passed.push((Appender::new(partition, acks, unknown_producer), batch));
+        let appender = Appender::new(partition, acks, unknown_producer);
+        let batch = Batch { header, bytes, permit, keys: appender.watch_keys() };
+        self.passed.push((appender, UnvalidatedBatch { batch, needs_keys, timestamps }));
         Ok(checked)
     }
 }

@@ -2,13 +2,19 @@
 
 use std::num::NonZeroU32;
 
+use quire_engine::controller::image::Topic;
 use quire_protocol::batch::{Header, RecordView};
-use quire_protocol::rpc::control::{KeyRecord, ReadKeyRequest, ReadKeyResponse, RecordHeader};
+use quire_protocol::key_hash::KeyHashes;
+use quire_protocol::rpc::control::{
+    KeyRecord, PrepareKeysRequest, PrepareKeysResponse, ReadKeyRequest, ReadKeyResponse, RecordHeader,
+    TopicKeys,
+};
 use quire_protocol::{LeaderEpoch, Offset, PartitionIndex, TopicPartition};
 use quire_shard::error::RequestError;
 
 use super::values::decode_topic_id;
 use crate::handlers::caller::Caller;
+use crate::handlers::key_layouts;
 use crate::handlers::keys::{self, KeyQuery};
 
 pub(super) async fn read(caller: &Caller, request: ReadKeyRequest) -> Result<ReadKeyResponse, RequestError> {
@@ -38,5 +44,27 @@ fn encode_record(record: RecordView) -> KeyRecord {
         timestamp: record.timestamp.0,
         value: record.value.map(Vec::from),
         headers: record.headers.into_iter().map(encode_header).collect(),
+    }
+}
+
+pub(super) async fn prepare(
+    caller: &Caller,
+    request: PrepareKeysRequest,
+) -> Result<PrepareKeysResponse, RequestError> {
+    let topic = match KeyHashes::from_bits(request.hash).only() {
+        Some(hash) => key_layouts::name_hash(caller, &request.topic, hash, request.is_default).await?,
+        None => key_layouts::wait_for_layout(caller, &request.topic).await?,
+    };
+    let (topic_id, partitions) = (topic.id.as_bytes().to_vec(), topic.partitions.len() as u32);
+    Ok(PrepareKeysResponse { topic_id, partitions, keys: Some(encode_topic_keys(&topic)) })
+}
+
+pub(super) fn encode_topic_keys(topic: &Topic) -> TopicKeys {
+    let layout = topic.key_layout();
+    TopicKeys {
+        hashes: layout.map(|layout| layout.hashes.bits()),
+        has_keys: layout.is_some_and(|layout| layout.has_keys),
+        earlier_counts: layout.map(|layout| layout.earlier_counts.to_vec()).unwrap_or_default(),
+        configured: topic.configured_key_hash().map_or(0, |hash| KeyHashes::from(hash).bits()),
     }
 }

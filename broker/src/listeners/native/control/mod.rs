@@ -153,6 +153,7 @@ pub(super) async fn respond(session: &Session, request: Request) -> Result<Respo
         Request::DismissLosses(request) => {
             Response::DismissLosses(group_losses::dismiss(caller, request).await?)
         }
+        Request::PrepareKeys(request) => Response::PrepareKeys(keys::prepare(caller, request).await?),
         Request::DeleteGroup(request) => Response::DeleteGroup(groups::delete(caller, request).await?),
         Request::FindTransactionCoordinator(request) => {
             Response::FindTransactionCoordinator(transactions::find_coordinator(caller, request).await?)
@@ -269,6 +270,7 @@ pub(super) fn request_label(request: Option<&Request>) -> &'static str {
         Request::ResetOffsets(_) => "reset_offsets",
         Request::HoldGroup(_) => "hold_group",
         Request::DismissLosses(_) => "dismiss_losses",
+        Request::PrepareKeys(_) => "prepare_keys",
         Request::DeleteGroup(_) => "delete_group",
         Request::DeleteOffsets(_) => "delete_offsets",
         Request::InitProducer(_) => "init_producer",

@@ -2,8 +2,8 @@
 
 use quire_protocol::rpc::control::position::At;
 use quire_protocol::rpc::control::{
-    KeyHashCounts, ListOffsetsRequest, ListOffsetsResponse, PartitionOffset, PartitionTransaction,
-    TrimTopicRequest, TrimTopicResponse, TrimmedPartition,
+    ListOffsetsRequest, ListOffsetsResponse, PartitionOffset, PartitionTransaction, TrimTopicRequest,
+    TrimTopicResponse, TrimmedPartition,
 };
 use quire_protocol::transaction::{IsolationLevel, OpenTransaction};
 use quire_protocol::{Offset, PartitionIndex, TimeRange, Timestamp, limits};
@@ -38,8 +38,6 @@ pub(super) async fn list(caller: &Caller, request: ListOffsetsRequest) -> Result
                 Err(error) => found = Err(error),
             }
         }
-        let key_hashes =
-            if position.with_key_hashes { Box::pin(finder.key_hashes(index)).await } else { None };
         let age_ms = match at {
             // A deleted record gets the age of the oldest remaining one.
             Some(OffsetSpec::Offset(offset)) if with_ages => {
@@ -60,11 +58,6 @@ pub(super) async fn list(caller: &Caller, request: ListOffsetsRequest) -> Result
             age_ms,
             times_end: times.end.map(|end| end.0),
             has_deleted_times: times.has_deleted,
-            key_hashes: key_hashes.map(|counts| KeyHashCounts {
-                keys: counts.keys,
-                fitting: counts.fitting.into(),
-                fitting_after_growth: counts.fitting_after_growth.into(),
-            }),
             error: found.err().map(Into::into),
         }
     });

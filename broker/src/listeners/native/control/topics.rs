@@ -175,6 +175,7 @@ fn encode_topic(topic: &image::Topic, logs: Option<&Context>) -> control::Topic 
         has_key_index: topic.config.has_key_index,
         inherited: topic.notes.inherited.iter().cloned().collect(),
         standbys: Vec::new(),
+        keys: Some(super::keys::encode_topic_keys(topic)),
         created_at_ms: topic.mirror.is_none().then_some(topic.created_at.0),
         config: topic
             .config

@@ -29,9 +29,11 @@ pub fn page_of(finding: &Finding) -> Option<(&'static str, &'static str)> {
         "records-skipped" | "dead-letters-unchecked" | "dead-letters-without-copies" => {
             Some(("Groups", "/groups"))
         }
-        "partitions-below-minimum" | "single-replica" | "mirror-failing" | "mirror-lagging" => {
-            Some(("Topics", "/topics?sort=-health"))
-        }
+        "partitions-below-minimum"
+        | "single-replica"
+        | "partitioners-disagree"
+        | "mirror-failing"
+        | "mirror-lagging" => Some(("Topics", "/topics?sort=-health")),
         "users-expiring" => Some(("Users", "/cluster/users")),
         _ => None,
     }

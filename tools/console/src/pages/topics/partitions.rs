@@ -12,7 +12,7 @@ use quire_client::{BrokerId, PartitionDescription, TopicDescription};
 use quire_command::failure::Failure;
 use quire_command::output::{self, thousands};
 use quire_command::topic::partitions::{self, Remark, has_known_offsets, remark};
-use quire_command::{advice, archive, connect, mirror};
+use quire_command::{advice, archive, connect, mirror, partitioner};
 use serde::{Deserialize, Serialize};
 
 use super::{header, lookup};
@@ -89,7 +89,14 @@ async fn refresh(context: Arc<Context>, name: String, query: Query) -> Vec<Updat
         Ok(Ok(topic)) => {
             let status = archive::find_topic(&admin, &topic).await;
             let overview = Overview { topic: &topic, query, has_logs: true };
-            html! { @if let Some(status) = &status { (render_archive(status)) } (overview.render()) }
+            let found =
+                tokio::time::timeout(DESCRIBE_TIMEOUT, context.client.describe_partitioner(&name)).await;
+            let keys = found.ok().and_then(Result::ok).as_ref().and_then(partitioner::summarize);
+            html! {
+                @if let Some(status) = &status { (render_archive(status)) }
+                (overview.render())
+                @if let Some(keys) = keys { p.muted { "Keys: " (keys) "." } }
+            }
         }
         Ok(Err(error)) => view::failure(&connect::existing_topic_failure(&name, error)),
         Err(_) => {

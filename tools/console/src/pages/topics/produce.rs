@@ -162,9 +162,10 @@ impl Change for ProduceRecord {
         }
         let hash = match (self.partition, &record.key) {
             (None, Some(_)) => {
-                Some(partitioner::find(&context.client, &self.topic).await?.hash().ok_or_else(|| {
-                    partitioner::unknown_failure(&self.topic)
-                        .hint("enter the partition; a search for the key shows where its records are")
+                let found = partitioner::find(&context.client, &self.topic).await?;
+                Some(found.hash().ok_or_else(|| {
+                    partitioner::unknown_failure(&self.topic, &found)
+                        .hint("or enter the partition; a search for the key shows where its records are")
                 })?)
             }
             _ => None,

@@ -1,0 +1,74 @@
+//! The stored facts about a topic's keys. They need [`Feature::KeyLayouts`](super::features::Feature).
+
+use std::collections::BTreeSet;
+
+use quire_protocol::key_hash::{KeyHash, KeyHashes};
+use quire_protocol::key_layout::KeyLayout;
+use quire_protocol::rpc::metadata as stored;
+use quire_protocol::topic_config::KEY_PARTITIONER;
+use quire_protocol::{CollectBTree, PartitionIndex, Timestamp, is_internal_topic};
+
+use super::Topic;
+
+/// Where a topic's keys are. While a topic has these facts, its leaders check every new record.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct TopicKeys {
+    /// The layout of the records that were checked.
+    pub layout: KeyLayout,
+    /// The partitions whose older records are not checked yet.
+    pub unscanned: BTreeSet<PartitionIndex>,
+    /// The hash of the producer that is about to write the first key.
+    pub named: Option<KeyHash>,
+    /// When a single hash was left.
+    pub decided_at: Option<Timestamp>,
+    /// The hash that had long been the only one when a key broke it: two producers disagree.
+    pub broken: Option<KeyHash>,
+}
+
+impl Topic {
+    /// Returns the layout of all the topic's keys, once it is known.
+    pub fn key_layout(&self) -> Option<&KeyLayout> {
+        self.keys.as_ref().filter(|keys| keys.unscanned.is_empty()).map(|keys| &keys.layout)
+    }
+
+    /// Whether the brokers can know the topic's keys. They check no record of an internal topic, and none that a mirror copies.
+    pub fn may_have_key_layout(&self) -> bool {
+        !is_internal_topic(&self.name) && self.active_mirror().is_none()
+    }
+
+    /// Returns the hash that the setting `key.partitioner` names.
+    pub fn configured_key_hash(&self) -> Option<KeyHash> {
+        let name = self.notes.inert.get(KEY_PARTITIONER)?;
+        KeyHash::ALL.into_iter().find(|hash| hash.name().eq_ignore_ascii_case(name.trim()))
+    }
+}
+
+impl TopicKeys {
+    pub(super) fn to_stored(&self) -> stored::TopicKeys {
+        let bits = |hash: Option<KeyHash>| hash.map_or(0, |hash| KeyHashes::from(hash).bits());
+        stored::TopicKeys {
+            hashes: self.layout.hashes.bits(),
+            has_keys: self.layout.has_keys,
+            earlier_counts: self.layout.earlier_counts.to_vec(),
+            unscanned: self.unscanned.iter().map(|index| index.0).collect(),
+            named: bits(self.named),
+            decided_at: self.decided_at.map(|at| at.0),
+            broken: bits(self.broken),
+        }
+    }
+
+    pub(super) fn from_stored(keys: stored::TopicKeys) -> TopicKeys {
+        let earlier_counts = keys.earlier_counts.into_iter().filter(|count| *count > 0).collect();
+        TopicKeys {
+            layout: KeyLayout {
+                hashes: KeyHashes::from_bits(keys.hashes),
+                has_keys: keys.has_keys,
+                earlier_counts,
+            },
+            unscanned: keys.unscanned.into_iter().map(PartitionIndex).collect_set(),
+            named: KeyHashes::from_bits(keys.named).only(),
+            decided_at: keys.decided_at.map(Timestamp),
+            broken: KeyHashes::from_bits(keys.broken).only(),
+        }
+    }
+}

@@ -1,0 +1,158 @@
+//! Decides the facts about a topic's keys from the reports of its leaders.
+//!
+//! A new topic has the facts from its creation. Any other topic gets them from a scan:
+//!
+//! ```text
+//!            BeginScan                              each partition was scanned, or no hash is left
+//!  unknown ────────────► leaders check new records ───────────────────────────────────────────────► known
+//! ```
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use quire_protocol::key_hash::{KeyHash, KeyHashes};
+use quire_protocol::rpc::controller::{self as sent, keys_request};
+use quire_protocol::{CollectBTree, PartitionIndex, Timestamp, TopicId, is_internal_topic};
+
+use crate::controller::image::Topic;
+use crate::controller::image::keys::TopicKeys;
+use crate::controller::image::records::{DecodeError, decode_topic_id};
+use crate::controller::{Feature, Image, Record};
+
+/// A hash that has been the only one for this long is that of a producer. The keys of a custom partitioner fit a hash only briefly.
+const SETTLED_AFTER_MS: i64 = 5 * 60 * 1000;
+
+/// A report about the keys of one topic. It can be repeated.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct KeysRequest {
+    /// The topic.
+    pub id: TopicId,
+    /// The report.
+    pub report: KeysReport,
+}
+
+/// What a broker reports about a topic's keys.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum KeysReport {
+    /// The topic has no facts, and a leader is ready to scan its records.
+    BeginScan,
+    /// A producer is about to place keys with this hash.
+    Named(KeyHash),
+    /// A leader has checked records.
+    Found(FoundKeys),
+}
+
+/// The result of a leader's check.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct FoundKeys {
+    /// The partition count that the leader knew. The report is void if the topic has grown, because producers may know the new count.
+    pub partitions: u32,
+    /// The hashes that fit the records.
+    pub hashes: KeyHashes,
+    /// Whether any of the records has a key.
+    pub has_keys: bool,
+    /// The partitions whose older records are all checked now.
+    pub scanned: BTreeSet<PartitionIndex>,
+    /// Brokers place dead letters without regard to their keys, so these show no disagreement of producers.
+    pub are_dead_letters: bool,
+}
+
+/// Returns the record that gives a new, empty topic its facts.
+pub(super) fn of_new_topic(image: &Image, id: TopicId, name: &str) -> Option<Record> {
+    let is_checked = image.level() >= Feature::KeyLayouts.level() && !is_internal_topic(name);
+    is_checked.then(|| Record::TopicKeysChanged { id, keys: Arc::default() })
+}
+
+/// Returns no record if the report changes nothing.
+pub fn decide(image: &Image, now: Timestamp, request: &KeysRequest) -> Option<Record> {
+    let topic = image.replicated_topic(request.id).filter(|topic| topic.may_have_key_layout())?;
+    let known = topic.keys.as_deref();
+    let mut keys = match (&request.report, known) {
+        (KeysReport::BeginScan, None) if image.level() >= Feature::KeyLayouts.level() => before_scan(topic),
+        (KeysReport::Named(hash), Some(known)) => with_named(known.clone(), *hash),
+        (KeysReport::Found(found), Some(known)) if found.partitions as usize == topic.partitions.len() => {
+            with_found(known.clone(), now, found)
+        }
+        _ => return None,
+    };
+
+    if keys.layout.hashes.only().is_some() && keys.unscanned.is_empty() {
+        keys.decided_at.get_or_insert(now);
+    }
+    (known != Some(&keys)).then(|| Record::TopicKeysChanged { id: topic.id, keys: Arc::new(keys) })
+}
+
+/// Every hash fits the keys of a single partition.
+fn before_scan(topic: &Topic) -> TopicKeys {
+    let unscanned =
+        topic.partitions.iter().map(|partition| partition.index).filter(|_| topic.partitions.len() > 1);
+    TopicKeys { unscanned: unscanned.collect_set(), ..TopicKeys::default() }
+}
+
+/// A few keys fit several hashes by chance, so a producer's word decides between them. It counts only once the topic has a key.
+fn with_named(mut keys: TopicKeys, hash: KeyHash) -> TopicKeys {
+    if !keys.unscanned.is_empty() || !keys.layout.hashes.contains(hash) {
+        return keys;
+    }
+    match keys.layout.has_keys {
+        true => keys.layout.hashes = hash.into(),
+        false => keys.named = Some(hash),
+    }
+    keys
+}
+
+fn with_found(mut keys: TopicKeys, now: Timestamp, found: &FoundKeys) -> TopicKeys {
+    let only = keys.layout.hashes.only();
+    keys.layout.hashes = keys.layout.hashes.intersection(found.hashes);
+    keys.layout.has_keys |= found.has_keys;
+    keys.unscanned.retain(|partition| !found.scanned.contains(partition));
+
+    if let Some(named) = keys.named.take_if(|_| found.has_keys) {
+        keys = with_named(keys, named);
+    }
+    if keys.layout.hashes.is_empty() {
+        keys.unscanned.clear();
+        let was_settled =
+            keys.decided_at.take().is_some_and(|at| now.0.saturating_sub(at.0) >= SETTLED_AFTER_MS);
+        keys.broken = keys.broken.or(only.filter(|_| was_settled && !found.are_dead_letters));
+    }
+    keys
+}
+
+impl KeysRequest {
+    pub(in crate::controller) fn into_wire(self) -> sent::KeysRequest {
+        let report = match self.report {
+            KeysReport::BeginScan => keys_request::Report::BeginScan(true),
+            KeysReport::Named(hash) => keys_request::Report::Named(KeyHashes::from(hash).bits()),
+            KeysReport::Found(found) => keys_request::Report::Found(sent::FoundKeys {
+                partitions: found.partitions,
+                hashes: found.hashes.bits(),
+                has_keys: found.has_keys,
+                scanned: found.scanned.iter().map(|index| index.0).collect(),
+                are_dead_letters: found.are_dead_letters,
+            }),
+        };
+        sent::KeysRequest { topic_id: self.id.0.to_vec(), report: Some(report) }
+    }
+
+    pub(in crate::controller) fn from_wire(request: sent::KeysRequest) -> Result<KeysRequest, DecodeError> {
+        let report = match request.report {
+            Some(keys_request::Report::BeginScan(_)) => Some(KeysReport::BeginScan),
+            Some(keys_request::Report::Named(bits)) => {
+                KeyHashes::from_bits(bits).only().map(KeysReport::Named)
+            }
+            Some(keys_request::Report::Found(found)) => Some(KeysReport::Found(FoundKeys {
+                partitions: found.partitions,
+                hashes: KeyHashes::from_bits(found.hashes),
+                has_keys: found.has_keys,
+                scanned: found.scanned.into_iter().map(PartitionIndex).collect_set(),
+                are_dead_letters: found.are_dead_letters,
+            })),
+            None => None,
+        };
+        Ok(KeysRequest {
+            id: decode_topic_id(&request.topic_id)?,
+            report: report.ok_or(DecodeError::Field("report of keys"))?,
+        })
+    }
+}
