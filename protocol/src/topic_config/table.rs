@@ -90,8 +90,8 @@ pub const SETTINGS: &[Setting] = &[
         |c| c.has_key_index.to_string(),
     )
     .doc("true: each replica keeps an index by key, for reading one key and for appends with a condition on a key. It \
-          costs disk space and some work for each record. Partitions cannot be added while it is on. An inherited \
-          retention becomes unlimited, so that each key's history stays whole."),
+          costs disk space and some work for each record. Partitions cannot be added while it is on. A topic that is \
+          created with it inherits no retention, so that each key's history stays whole."),
     noted(KEY_PARTITIONER, "auto", Values::OneOf(&["auto", "murmur2", "crc32", "fnv1a"]))
         .effect(Effect::Always)
         .doc("The hash by which the commands and the Rust client choose a key's partition. auto: the one that fits all of the \

@@ -1,4 +1,4 @@
-//! Topics gain replicas as brokers join, one partition at a time, unless a user chose their count. Key indexes lift inherited retentions.
+//! Topics gain replicas as brokers join, one partition at a time, unless a user chose their count. A key index keeps the retention.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,8 +7,8 @@ use quire_engine::Time;
 use quire_engine::controller::image::Topic;
 use quire_engine::controller::partitions::maintenance::TopicMaintenance;
 use quire_engine::controller::partitions::preferred::{Action, Input};
-use quire_engine::controller::{AlterTopic, CreateTopic, Reassign, Record, Request};
-use quire_engine::machine::{EventMachine, ReplicatedMachine};
+use quire_engine::controller::{AlterTopic, CreateTopic, Reassign, Request};
+use quire_engine::machine::EventMachine;
 use quire_protocol::{BrokerId, OFFSETS_TOPIC, PartitionIndex, TRANSACTIONS_TOPIC, TopicPartition};
 
 use crate::fixtures::{TestController, create_request, settings_map};
@@ -162,7 +162,7 @@ fn a_lowered_count_or_a_cancellation_ends_the_growth() {
 }
 
 #[test]
-fn a_topic_with_a_key_index_has_only_the_retention_that_was_set_on_it() {
+fn a_topic_that_is_created_with_a_key_index_has_only_the_retention_that_was_set_on_it() {
     let mut cluster = Cluster::with_one_broker();
     cluster.set_defaults(&[("retention.bytes", "1000")]);
     let config = settings_map(&[("key.index.enable", "true")]);
@@ -174,23 +174,24 @@ fn a_topic_with_a_key_index_has_only_the_retention_that_was_set_on_it() {
     assert_eq!(cluster.retention("accounts"), (Some(604_800), None));
     cluster.alter("accounts", &[], &["retention.ms", "retention.bytes"]);
     assert_eq!(cluster.retention("accounts"), (None, None));
-
-    cluster.alter("orders", &[("key.index.enable", "true")], &[]);
-    assert_eq!(cluster.retention("orders"), (None, None));
-    cluster.alter("orders", &[("key.index.enable", "false")], &[]);
-    assert_eq!(cluster.retention("orders"), (None, None), "turning the index off deletes no record");
+    cluster.alter("accounts", &[("key.index.enable", "false")], &[]);
+    assert_eq!(cluster.retention("accounts"), (None, None), "turning the index off deletes no record");
 }
 
 #[test]
-fn a_key_index_of_an_earlier_release_loses_its_inherited_retention() {
+fn the_key_index_leaves_the_retention_of_an_existing_topic_alone() {
     let mut cluster = Cluster::with_one_broker();
-    let (id, notes) = (cluster.topic("orders").id, cluster.topic("orders").notes.clone());
-    let stored =
-        Record::TopicConfigChanged { id, config: settings_map(&[("key.index.enable", "true")]), notes };
-    cluster.controller.machine.apply(&stored).expect("the topic exists");
-    assert_eq!(cluster.retention("orders"), (Some(604_800), None));
-    assert_eq!(cluster.commit_all_proposals(), 1);
-    assert_eq!(cluster.retention("orders"), (None, None));
+    cluster.set_defaults(&[("retention.ms", "30d"), ("retention.bytes", "1000")]);
+    cluster.controller.commit(create_request("customers", 1, None));
+    for (topic, retention) in
+        [("orders", (Some(604_800), None)), ("customers", (Some(2_592_000), Some(1000)))]
+    {
+        cluster.alter(topic, &[("key.index.enable", "true")], &[]);
+        assert_eq!((cluster.commit_all_proposals(), cluster.retention(topic)), (0, retention));
+        // Kafka's AlterConfigs resets every setting that it does not name.
+        cluster.alter(topic, &[("key.index.enable", "false")], &["retention.ms", "retention.bytes"]);
+        assert_eq!(cluster.retention(topic), retention);
+    }
 }
 
 #[test]

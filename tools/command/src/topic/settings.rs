@@ -33,14 +33,17 @@ pub fn has_key_index(topic: &TopicDescription) -> bool {
     setting_of(topic, KEY_INDEX) == "true"
 }
 
-/// Whether the setting limits retention.
-pub fn is_retention_limit(key: &str) -> bool {
+fn is_retention_limit(key: &str) -> bool {
     topic_config::find(key).is_some_and(|setting| setting.effect == Effect::RetentionLimit)
 }
 
-/// Returns the value that replaces the cluster's default because the topic has a key index. Such a topic inherits no retention.
-pub fn default_with_key_index(topic: &TopicDescription, key: &str) -> Option<&'static str> {
-    (has_key_index(topic) && is_retention_limit(key)).then_some("-1")
+/// Returns the value that a reset gives in place of the cluster's default, because the topic has a key index. An own retention becomes
+/// unlimited, and an inherited one stays.
+pub fn default_with_key_index<'a>(topic: &'a TopicDescription, key: &str) -> Option<&'a str> {
+    if !has_key_index(topic) || !is_retention_limit(key) {
+        return None;
+    }
+    Some(if topic.overrides.contains_key(key) { "-1" } else { setting_of(topic, key) })
 }
 
 /// Says where a setting's value comes from, or why it has no effect. The note is empty for a built-in default.

@@ -158,14 +158,6 @@ impl Topic {
         self.notes.uncapped_replicas().filter(|uncapped| *uncapped > self.replicas)
     }
 
-    /// Whether the topic has a key index, and a retention limit that no user has set on it.
-    pub(crate) fn has_expiring_key_history(&self) -> bool {
-        let config = &self.config;
-        config.has_key_index
-            && (config.retention.is_some() && !self.has_own_value("retention.ms")
-                || config.retention_bytes.is_some() && !self.has_own_value("retention.bytes"))
-    }
-
     /// The requested `min.insync.replicas`, if it was capped by fewer replicas than the topic has now.
     pub(crate) fn pending_min_isr(&self) -> Option<&str> {
         if self.notes.inert.is_empty() || self.config.min_insync_replicas >= self.replicas {

@@ -46,8 +46,6 @@ pub(in crate::controller) struct TopicTable {
     capped: Counts<Arc<str>>,
     /// 1 for each topic that gets more replicas as brokers join, by name.
     growing: Counts<Arc<str>>,
-    /// 1 for each topic with a key index and an inherited retention, by name.
-    expiring: Counts<Arc<str>>,
     /// 1 for each mirrored topic that is not writable yet, by name.
     mirrored: Counts<Arc<str>>,
     /// 1 for each topic with `remote.storage.enable`, by name.
@@ -190,13 +188,6 @@ impl Image {
         self.topics.growing.keys().filter_map(|name| self.topic_named(name))
     }
 
-    /// The topics for which [`Topic::has_expiring_key_history`] holds, by name.
-    pub(in crate::controller) fn topics_with_expiring_key_history(
-        &self,
-    ) -> impl Iterator<Item = &Arc<Topic>> {
-        self.topics.expiring.keys().filter_map(|name| self.topic_named(name))
-    }
-
     fn topics_with_prefix(&self, prefix: &str) -> impl Iterator<Item = &Arc<Topic>> {
         self.topics_from(prefix).take_while(move |topic| topic.name.starts_with(prefix))
     }
@@ -260,7 +251,6 @@ impl TopicTable {
         add(&mut self.archived, topic.requests_archive().then_some(&topic.name), sign);
         add(&mut self.capped, topic.pending_min_isr().map(|_| &topic.name), sign);
         add(&mut self.growing, topic.pending_replicas().map(|_| &topic.name), sign);
-        add(&mut self.expiring, topic.has_expiring_key_history().then_some(&topic.name), sign);
     }
 
     fn count_changes(&mut self, topic: &Topic, before: &PartitionList, after: &PartitionList) {

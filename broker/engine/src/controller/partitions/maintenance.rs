@@ -4,7 +4,6 @@
 //!   replicas, and others to their [`Topic::pending_replicas`]. The new brokers become the preferred leaders of their share, or the first
 //!   broker would coordinate every group.
 //! - A `min.insync.replicas` that the replica count has capped rises with that count.
-//! - A topic with a key index loses an inherited retention, which an earlier release, a restore or a mirror's source has given it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -76,7 +75,6 @@ fn next_request(image: &Image) -> Option<Request> {
     own.find_map(|topic| add_replicas(image, topic, REPLICAS_DEFAULT).or_else(|| set_default_min_isr(topic)))
         .or_else(|| image.topics_with_pending_min_isr().find_map(|topic| uncap_min_isr(topic)))
         .or_else(|| grow_user_topic(image))
-        .or_else(|| image.topics_with_expiring_key_history().next().map(|topic| keep_key_history(topic)))
 }
 
 fn grow_user_topic(image: &Image) -> Option<Request> {
@@ -84,11 +82,6 @@ fn grow_user_topic(image: &Image) -> Option<Request> {
     let brokers = image.remaining_brokers();
     let mut topics = image.topics_with_pending_replicas().filter(|topic| (topic.replicas as usize) < brokers);
     topics.find_map(|topic| add_replicas(image, topic, topic.pending_replicas()? as usize))
-}
-
-/// Requests no change of its own, because every alteration applies the rule for key indexes.
-fn keep_key_history(topic: &Topic) -> Request {
-    Request::AlterTopic(AlterTopic { name: topic.name.to_string(), ..AlterTopic::default() })
 }
 
 /// Requests a capped `min.insync.replicas` again, once the topic has more replicas.

@@ -24,8 +24,9 @@ pub(crate) struct SettingsBuilder {
     config: BTreeMap<String, String>,
     notes: ConfigNotes,
     replicas: u32,
-    /// Whether the topic had a key index before this change.
-    had_key_index: bool,
+    is_new: bool,
+    /// The retention limits that become unlimited, unless this change sets them.
+    lifted: Vec<&'static str>,
 }
 
 impl SettingsBuilder {
@@ -37,7 +38,7 @@ impl SettingsBuilder {
             inert,
             is_auto_created: false,
         };
-        let mut settings = SettingsBuilder { config, notes, replicas, had_key_index: false };
+        let mut settings = SettingsBuilder { config, notes, replicas, is_new: true, lifted: Vec::new() };
         settings.note_capped_default(defaults_for(image, name));
         settings
     }
@@ -53,7 +54,8 @@ impl SettingsBuilder {
             config: topic.overrides.clone(),
             notes,
             replicas: topic.replicas,
-            had_key_index: topic.config.has_key_index,
+            is_new: false,
+            lifted: Vec::new(),
         };
         // `finish` turns retention off again if the cleanup policy is still empty.
         for name in RETENTION_KEYS {
@@ -106,7 +108,11 @@ impl SettingsBuilder {
     /// Returns the overrides and the notes to store. An empty cleanup policy keeps every record, so it turns retention off.
     pub(crate) fn finish(mut self) -> Result<(BTreeMap<String, String>, ConfigNotes), Refusal> {
         let mut effective = parse_topic_config(&self.config, self.replicas)?;
-        if effective.has_key_index || self.had_key_index {
+        // Retention would delete the start of a key's history, and a reader of the key would not notice that.
+        if self.is_new && effective.has_key_index {
+            self.lifted.extend(RETENTION_KEYS);
+        }
+        if !self.lifted.is_empty() {
             self.lift_inherited_retention(&effective);
             effective = parse_topic_config(&self.config, self.replicas)?;
         }
@@ -129,10 +135,8 @@ impl SettingsBuilder {
         Ok((self.config, self.notes))
     }
 
-    /// Removes the retention limits that no user has set on the topic. They would delete the start of a key's history, and a reader of the
-    /// key would not notice that the history is incomplete.
     fn lift_inherited_retention(&mut self, effective: &TopicConfig) {
-        for (name, value) in effective.entries().filter(|(name, _)| RETENTION_KEYS.contains(name)) {
+        for (name, value) in effective.entries().filter(|(name, _)| self.lifted.contains(name)) {
             let is_own = self.config.contains_key(name) && !self.notes.inherited.contains(name);
             if !is_own && value != UNLIMITED {
                 self.config.insert(name.to_owned(), UNLIMITED.to_owned());
@@ -143,9 +147,19 @@ impl SettingsBuilder {
     }
 
     /// Resets settings to the cluster's defaults, or else to the built-in ones.
+    ///
+    /// A reset never shortens the history of a topic with a key index: an own retention becomes unlimited, and an inherited one stays.
     pub(crate) fn unset(&mut self, image: &Image, topic: &Topic, names: &[String]) -> Result<(), Refusal> {
         let defaults = defaults_for(image, &topic.name).topic_settings(topic.replicas);
         for name in names {
+            if topic.config.has_key_index
+                && let Some(limit) = RETENTION_KEYS.into_iter().find(|limit| limit == name)
+            {
+                if !topic.has_own_value(limit) {
+                    continue;
+                }
+                self.lifted.push(limit);
+            }
             self.notes.inert.remove(&requested_value_key(name));
             self.notes.inert.remove(name);
             if find_noted(name).is_some() {

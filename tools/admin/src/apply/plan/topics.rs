@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use quire_client::{NewTopic, TopicAlteration, TopicDescription};
 use quire_command::output::counted;
 use quire_command::topic::settings::{
-    CLEANUP_POLICY_KEY, MIN_IN_SYNC, default_with_key_index, has_key_index, is_protected,
-    is_refused_by_protection, is_retention_limit, key_index_warning, may_delete_records, meaning,
+    CLEANUP_POLICY_KEY, MIN_IN_SYNC, default_with_key_index, is_protected, is_refused_by_protection,
+    key_index_warning, may_delete_records, meaning,
 };
 use quire_protocol::limits;
 use quire_protocol::topic_config::kafka::REQUESTED;
 use quire_protocol::topic_config::{
-    DELETION_PROTECTION, KEY_INDEX, THROTTLED_FOLLOWERS, THROTTLED_LEADERS, TopicConfig, find_noted,
+    DELETION_PROTECTION, THROTTLED_FOLLOWERS, THROTTLED_LEADERS, TopicConfig, find_noted,
 };
 
 use super::{Planner, Prune};
@@ -111,13 +111,9 @@ impl Planner<'_> {
         let name = &topic.name;
         let replica_change = wanted.replicas.and_then(|replicas| change_replicas(topic, replicas));
         let (mut alteration, mut fields) = (TopicAlteration::new(name), Vec::new());
-        let gets_key_index =
-            !has_key_index(topic) && wanted.config.get(KEY_INDEX).is_some_and(|value| value == "true");
         for (key, value) in &wanted.config {
-            // A change of the replicas adjusts the minimum, and a key index lifts an inherited retention.
-            // So the declared value is set again.
-            let is_adjusted = (key == MIN_IN_SYNC && replica_change.is_some())
-                || (is_retention_limit(key) && gets_key_index);
+            // A change of the replicas adjusts the minimum, so the declared value is set again.
+            let is_adjusted = key == MIN_IN_SYNC && replica_change.is_some();
             if current_value(topic, key) != Some(value) || is_adjusted {
                 alteration = alteration.set(key, value);
                 fields.push(FieldChange::new(key, current_value(topic, key), Some(value)));
