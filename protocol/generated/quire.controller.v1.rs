@@ -445,6 +445,9 @@ pub struct AlterTopic {
     /// The settings among those that are set which are stored as defaults.
     #[prost(string, repeated, tag = "200")]
     pub inherited: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The leaders have just reported that every archived record is also on their disks. A controller of 0.2.0 assumes that it is not.
+    #[prost(bool, tag = "201")]
+    pub is_archive_on_disk: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ConfirmTopicDeletion {

@@ -4,6 +4,7 @@ mod catalog_task;
 mod copied;
 mod enable;
 pub(crate) mod lost_markers;
+mod on_disk;
 mod presence;
 pub(crate) mod reader;
 mod refill;

@@ -71,13 +71,14 @@ pub(crate) async fn create_with_replicas(
 /// Alters a topic; returns when new partitions can be used.
 pub(crate) async fn alter(caller: &Caller, alter: AlterTopic) -> Result<Arc<Topic>, RequestError> {
     check_alteration(caller, &alter)?;
+    let alter = with_disk_report(caller, alter).await?;
     propose_and_open(caller, Request::AlterTopic(alter)).await
 }
 
 /// Returns the topic as [`alter`] would leave it.
-pub(crate) fn preview_alter(caller: &Caller, alter: AlterTopic) -> Result<Arc<Topic>, RequestError> {
+pub(crate) async fn preview_alter(caller: &Caller, alter: AlterTopic) -> Result<Arc<Topic>, RequestError> {
     check_alteration(caller, &alter)?;
-    dry_run(caller, Request::AlterTopic(alter))
+    dry_run(caller, Request::AlterTopic(with_disk_report(caller, alter).await?))
 }
 
 /// Raises a topic's partition count to `partitions`, with the new partitions' replicas if given.
@@ -111,6 +112,23 @@ fn check_alteration(caller: &Caller, alter: &AlterTopic) -> Result<(), RequestEr
     set.chain(alter.unset_config.iter().map(|key| (key, None))).try_for_each(|(key, value)| {
         internal_topics::check(caller, &alter.name, TopicChange::Setting(key, value))
     })
+}
+
+/// Sets [`AlterTopic::is_archive_on_disk`], if the alteration turns on compaction or the key index of an archived topic.
+async fn with_disk_report(caller: &Caller, alter: AlterTopic) -> Result<AlterTopic, RequestError> {
+    let image = caller.image();
+    let needs_disk = |topic: &Topic| image.archive_policy(topic).map(|policy| policy.is_whole_on_disk);
+    let Some(topic) = image.topic_named(&alter.name).filter(|topic| needs_disk(topic) == Some(false)) else {
+        return Ok(alter);
+    };
+
+    // The controller reports an alteration that is invalid anyway.
+    let assumed = Request::AlterTopic(AlterTopic { is_archive_on_disk: true, ..alter.clone() });
+    if !dry_run(caller, assumed).is_ok_and(|after| needs_disk(&after) == Some(true)) {
+        return Ok(alter);
+    }
+    let is_archive_on_disk = caller.context.features.archive.is_on_disk(&image, topic).await?;
+    Ok(AlterTopic { is_archive_on_disk, ..alter })
 }
 
 async fn propose_and_open(caller: &Caller, request: Request) -> Result<Arc<Topic>, RequestError> {

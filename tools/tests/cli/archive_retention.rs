@@ -2,10 +2,11 @@
 
 use std::path::Path;
 
+use quire_client::Record;
 use quire_test_support::block_until;
 use serde_json::Value;
 
-use crate::support::{Dev, Home, numbered, path, words};
+use crate::support::{Dev, Home, error_text, numbered, path, words};
 
 fn has_frames(path: &Path) -> bool {
     path.extension().is_some_and(|extension| extension == "frames")
@@ -51,4 +52,37 @@ fn records_stay_without_copying_until_retention_or_deletion() {
     );
     block_until("the objects of both topics are removed", || !has_frames(bucket.path()));
     assert_eq!(run("consume t"), numbered(5..8));
+}
+
+#[test]
+fn compaction_and_the_key_index_are_refused_only_after_records_have_left_the_disk() {
+    let bucket = Home::new();
+    let dev = Dev::start_in(Home::new(), &["--ephemeral", "--archive", path(bucket.path())]);
+    let run = |line: &str| dev.home.stdout(&words(line));
+    run("topic create compacted indexed --partitions 1");
+    run("topic create tiered --partitions 1 -c segment.bytes=65536 -c local.retention.bytes=1");
+
+    // The batches of an idempotent producer would stay on the disk for ten minutes.
+    let (runtime, client) = dev.connect();
+    let producer = runtime.block_on(async { client.producer().idempotent(false).build() });
+    for topic in ["compacted", "indexed", "tiered", "tiered", "tiered", "tiered"] {
+        let record = Record::new("key", vec![b'x'; 60_000]);
+        runtime.block_on(async { producer.send(topic, record).await }).expect("it is acknowledged");
+    }
+    run("archive checkpoint");
+    block_until("a record is only in the archive", || {
+        let status = dev.home.stdout_unchecked(&words("archive status tiered --json"));
+        let status: Value = serde_json::from_str(&status).expect("one object");
+        status["topics"][0]["partitions"][0]["local_start"].as_u64() > Some(0)
+    });
+
+    for (topic, setting) in [("compacted", "cleanup.policy=compact"), ("indexed", "key.index.enable=true")] {
+        run(&format!("topic alter {topic} -c {setting} --yes"));
+        let line = format!("topic alter tiered -c {setting} --unset local.retention.bytes --yes");
+        let refusal = error_text(dev.home.quire(&words(&line)).assert().failure().get_output());
+        assert!(refusal.contains("only in the archive"), "{refusal}");
+    }
+    assert_eq!(run("get indexed key --format %o"), "0");
+    run("produce compacted new --key key");
+    run("archive checkpoint");
 }

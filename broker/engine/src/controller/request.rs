@@ -380,6 +380,8 @@ pub struct AlterTopic {
     pub unset_config: Vec<String>,
     /// The settings in `set_config` that are stored as inherited, because no user has chosen their values.
     pub inherited: BTreeSet<String>,
+    /// Whether the leaders have just reported that every archived record is also on their disks. The metadata does not show that.
+    pub is_archive_on_disk: bool,
 }
 
 /// The controller's response, sent once the change is applied.

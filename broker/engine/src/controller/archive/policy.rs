@@ -30,7 +30,12 @@ pub(in crate::controller) fn check_settings(image: &Image, topic: &Topic) -> Res
 }
 
 /// Checks a change of settings, and returns the records that follow it.
-pub(in crate::controller) fn alter(image: &Image, before: &Topic, after: &Topic) -> Result<Vec<Record>> {
+pub(in crate::controller) fn alter(
+    image: &Image,
+    before: &Topic,
+    after: &Topic,
+    is_archive_on_disk: bool,
+) -> Result<Vec<Record>> {
     // Settings from before the archive was enabled must not block other changes.
     let checked = check_settings(image, after);
     if checked != check_settings(image, before) {
@@ -41,6 +46,8 @@ pub(in crate::controller) fn alter(image: &Image, before: &Topic, after: &Topic)
             .partition_ids()
             .any(|id| image.must_adopt(id) || image.archive_head(id).is_some_and(|it| !it.is_empty()))
     };
+    // After a recovery, the bucket may have records that neither the head nor the disks have.
+    let is_on_disk = is_archive_on_disk && !before.partition_ids().any(|id| image.must_adopt(id));
     let why = match (image.archive_policy(before), image.archive_policy(after)) {
         (Some(_), None) if is_on(&after.notes.inert, DELETE_ON_DISABLE) || !has_records() => {
             // Generations start again with the next archive, so new leader epochs fence the uploads that are under way.
@@ -54,8 +61,7 @@ pub(in crate::controller) fn alter(image: &Image, before: &Topic, after: &Topic)
         (None, Some(_)) if image.awaits_archive_removal(after.id) => {
             "cannot be archived until its earlier archive is removed from the bucket: try again in a few minutes".to_owned()
         }
-        // The metadata does not show where each replica's log starts.
-        (Some(old), Some(new)) if new.is_whole_on_disk && !old.is_whole_on_disk && has_records() => {
+        (Some(old), Some(new)) if new.is_whole_on_disk && !old.is_whole_on_disk && !is_on_disk && has_records() => {
             "may have records that are only in the archive, and compaction and the key index need every record on disk: \
              copy it to a new topic with that setting"
                 .to_owned()

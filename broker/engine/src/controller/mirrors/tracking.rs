@@ -79,7 +79,7 @@ pub(super) fn follow(
     builder.set(changed.clone())?;
     builder.mark_inherited(changed.into_keys().filter(|name| inherited.contains(name)));
     let (config, notes) = builder.finish()?;
-    let mut records = topics::change_settings(image, topic, config, notes)?;
+    let mut records = topics::change_settings(image, topic, config, notes, false)?;
     let tracking = Arc::new(SourceTracking { prefix: stored.prefix.clone(), settings, inherited });
     records.push(Record::MirrorChanged { id: topic.id, change: MirrorChange::Tracked(tracking) });
     Ok(records)

@@ -41,7 +41,7 @@ pub(in crate::controller) fn prepare(
         let mut settings = SettingsBuilder::of(topic);
         settings.set(config)?;
         let (config, notes) = settings.finish()?;
-        return super::change_settings(image, topic, config, notes);
+        return super::change_settings(image, topic, config, notes, false);
     }
 
     let bytes_max = limits::BATCH_BYTES_MAX.to_string();

@@ -111,7 +111,7 @@ pub(super) fn alter(
     dead_letters::check_origins_kept(topic, &notes)?;
     mirrors::check_alteration(topic, &config, request.partitions)?;
     let keeps_key_index = topic.config.has_key_index && config.contains_key(KEY_INDEX);
-    let mut records = change_settings(image, topic, config, notes)?;
+    let mut records = change_settings(image, topic, config, notes, request.is_archive_on_disk)?;
     if topic.is_protected() {
         protection::check_settings(topic, find_topic(&image.with_records(&records), &topic.name)?)?;
     }
@@ -126,12 +126,13 @@ pub(super) fn alter(
     Ok((topic.id, records))
 }
 
-/// Returns the records that replace a topic's settings; none if they are the same.
+/// Returns the records that replace a topic's settings; none if they are the same. See [`AlterTopic::is_archive_on_disk`].
 pub(super) fn change_settings(
     image: &Image,
     topic: &Topic,
     config: BTreeMap<String, String>,
     notes: ConfigNotes,
+    is_archive_on_disk: bool,
 ) -> Result<Vec<Record>> {
     let mut records = Vec::new();
     if (&config, &notes) != (&topic.overrides, &topic.notes) {
@@ -140,7 +141,12 @@ pub(super) fn change_settings(
         records.extend(reconcile_topic(&after, topic.id));
         if image.archive().is_some() {
             let after = image.with_records(&records);
-            records.extend(archive::alter(image, topic, find_topic(&after, &topic.name)?)?);
+            records.extend(archive::alter(
+                image,
+                topic,
+                find_topic(&after, &topic.name)?,
+                is_archive_on_disk,
+            )?);
         }
     }
     Ok(records)

@@ -172,6 +172,21 @@ fn settings_that_would_lose_records_or_have_no_effect_are_refused() {
 }
 
 #[test]
+fn an_archive_that_is_also_on_disk_allows_compaction_and_the_key_index() {
+    for change in ["cleanup.policy=compact", "key.index.enable=true"] {
+        let mut it = Archived::with_head("");
+        let request = AlterTopic {
+            name: "t".into(),
+            set_config: settings(change),
+            is_archive_on_disk: true,
+            ..AlterTopic::default()
+        };
+        assert!(it.send(Request::AlterTopic(request)));
+        assert_eq!(it.policy("t").map(|policy| policy.is_whole_on_disk), Some(true));
+    }
+}
+
+#[test]
 fn objects_await_their_removal_and_those_of_a_deleted_topic_also_the_restore_points() {
     let turn_off = alter("remote.storage.enable=false remote.log.delete.on.disable=true");
     for (request, is_kept) in [(turn_off, true), (Request::DeleteTopic { name: "t".into() }, false)] {

@@ -205,7 +205,7 @@ async fn alter_topic(
         .map(|(key, value)| kafka::to_request(key, value, topic.replicas))
         .collect_map();
     match mode.validate_only {
-        true => topics::preview_alter(&client.caller, alter)?,
+        true => topics::preview_alter(&client.caller, alter).await?,
         false => topics::alter(&client.caller, alter).await?,
     };
     Ok(())
