@@ -31,6 +31,7 @@ mod foreign_input;
 mod forwarded;
 mod group_losses;
 mod groups;
+mod growth;
 mod help;
 mod incidents;
 mod kafka;

@@ -1,10 +1,10 @@
 //! Says which running clients a plan would cut off, to whom it would open records, and who needs the records that it deletes.
 
-use quire_client::Client;
 use quire_client::access::{AccessChanges, UserAction};
+use quire_client::{Client, Error};
 use quire_command::failure::Failure;
 use quire_command::needs::{self, Records, Removal};
-use quire_command::topic::record_loss;
+use quire_command::topic::{growth, record_loss};
 use quire_command::{access_preview, output};
 use quire_protocol::{CollectBTree, limits};
 
@@ -52,6 +52,24 @@ pub(super) async fn print(client: &Client, plan: &[Change], args: &ApplyArgs) ->
         added.try_for_each(|change| spelling::check_plain_name(&change.name))?;
     }
     Ok(is_unchecked || !preview.warnings.is_empty())
+}
+
+/// Marks the changes that move the keys of a compacted or indexed topic as losses, and returns their warnings.
+pub(super) async fn mark_moved_keys(client: &Client, plan: &mut [Change]) -> Result<Vec<String>, Error> {
+    let admin = client.admin();
+    let mut warnings = Vec::new();
+    for change in plan.iter_mut().filter(|change| matches!(change.request, Request::AlterTopic(_))) {
+        let new = change.fields.iter().map(|field| (field.key.clone(), field.to.clone())).collect_map();
+        let Some(partitions) = new.get("partitions").and_then(|count| count.as_ref()?.parse().ok()) else {
+            continue;
+        };
+        let topic = admin.describe_topic_metadata(&change.name).await?;
+        if let Some(warning) = growth::warning(&admin, &topic, partitions, &new).await {
+            change.may_lose_data = true;
+            warnings.push(warning);
+        }
+    }
+    Ok(warnings)
 }
 
 /// Prints the records that the plan deletes, and who still needs them.

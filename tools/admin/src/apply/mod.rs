@@ -73,7 +73,8 @@ pub struct ApplyArgs {
     /// Also remove undeclared entries of these kinds
     #[arg(long, value_name = "KIND,...", value_delimiter = ',')]
     prune: Vec<Prune>,
-    /// Allow deleting topics, lowering their retention or replicas, and adding a cleanup policy
+    /// Allow deleting topics, lowering their retention or replicas, adding a cleanup policy, and adding partitions to a compacted or
+    /// indexed topic
     #[arg(long)]
     allow_data_loss: bool,
     /// Allow cutting off connected clients, and creating a user whose name an outside certificate may have
@@ -143,13 +144,14 @@ async fn execute(choice: &ClusterChoice, args: &ApplyArgs) -> Result<Exit, Failu
 impl Run<'_> {
     async fn attempt(&mut self, client: &Client) -> Result<(), RunError> {
         let (args, declared) = (self.args, self.declared);
-        let plan =
+        let mut plan =
             Plan::new(declared, &requests::read_state(client, declared, &args.prune).await?, &args.prune);
         let is_temporary = plan.problems.is_empty();
         let problems = Vec::from_iter(plan.problems.into_iter().chain(plan.waiting_for_brokers));
         if !problems.is_empty() {
             return Err(RunError { failure: refuse(Exit::Failed, self.document, problems), is_temporary });
         }
+        plan.warnings.extend(effects::mark_moved_keys(client, &mut plan.changes).await?);
         let mut cuts_off_clients = false;
         if !self.has_sent_changes {
             plan.warnings.iter().for_each(|warning| output::note(&format!("warning: {warning}")));

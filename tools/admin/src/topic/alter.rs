@@ -5,6 +5,7 @@ use quire_client::{Client, TopicAlteration};
 use quire_command::failure::Failure;
 use quire_command::flags::JsonArg;
 use quire_command::output::{self, Palette};
+use quire_command::topic::growth;
 use quire_command::topic::record_loss::{self, NewSettings};
 use quire_command::topic::replicas::ReplicaPlan;
 use quire_command::topic::settings::{check_value, format_value, key_index_warning, setting_of};
@@ -34,7 +35,8 @@ pub struct AlterArgs {
     /// A setting to return to its default; may be repeated
     #[arg(long, alias = "delete-config", value_name = "KEY")]
     unset: Vec<String>,
-    /// Do not ask before a change that deletes records; a script needs this for such a change
+    /// Do not ask before a change that deletes records, or moves the keys of a compacted or indexed topic; a script needs this for
+    /// such a change
     #[arg(short, long)]
     yes: bool,
     #[command(flatten)]
@@ -55,7 +57,7 @@ pub(super) async fn run(client: &Client, args: &AlterArgs) -> Result<(), Failure
     let has_settings = args.partitions.is_some() || !args.config.is_empty() || !args.unset.is_empty();
     let about = |error| connect::topic_failure(&args.topic, error);
     if has_settings {
-        confirm_record_loss(client, args).await?;
+        confirm(client, args).await?;
         let admin = client.admin();
         retry_if_outcome_unknown(|| admin.alter_topic(alteration.clone())).await.map_err(about)?;
     }
@@ -77,8 +79,8 @@ pub(super) async fn run(client: &Client, args: &AlterArgs) -> Result<(), Failure
     output::print(&format!("altered {}\n", format_headline(&altered, Palette::stdout())))
 }
 
-/// Warns of the records that the new settings delete, and fails unless the user accepts that.
-async fn confirm_record_loss(client: &Client, args: &AlterArgs) -> Result<(), Failure> {
+/// Warns of deleted records and of moved keys, and fails unless the user accepts that.
+async fn confirm(client: &Client, args: &AlterArgs) -> Result<(), Failure> {
     let admin = client.admin();
     // The alteration reports a missing topic or permission, and an invalid value.
     let Ok(topic) = admin.describe_topic_metadata(&args.topic).await else { return Ok(()) };
@@ -89,7 +91,10 @@ async fn confirm_record_loss(client: &Client, args: &AlterArgs) -> Result<(), Fa
     for key in &args.unset {
         new.insert(key.clone(), record_loss::value_after_reset(&admin, &topic, key).await);
     }
-    let warnings = record_loss::list_warnings(&admin, &topic, &new).await;
+    let mut warnings = record_loss::list_warnings(&admin, &topic, &new).await;
+    if let Some(partitions) = args.partitions {
+        warnings.extend(growth::warning(&admin, &topic, partitions, &new).await);
+    }
     if warnings.is_empty() {
         return Ok(());
     }
@@ -97,7 +102,8 @@ async fn confirm_record_loss(client: &Client, args: &AlterArgs) -> Result<(), Fa
     for warning in warnings {
         output::note(&format!("{} {warning}", Palette::stderr().warning("warning:")));
     }
-    let values = Vec::from_iter(new.iter().map(|(key, value)| match value {
+    let mut values = Vec::from_iter(args.partitions.map(|count| format!("partitions to {count}")));
+    values.extend(new.iter().map(|(key, value)| match value {
         Some(value) => format!("{key} to {}", format_value(key, value).as_ref().unwrap_or(value)),
         None => format!("{key} to its default"),
     }));

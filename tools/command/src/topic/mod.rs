@@ -1,5 +1,6 @@
 //! Descriptions of topics, and plans for their changes.
 
+pub mod growth;
 pub mod partitions;
 pub mod readers;
 pub mod record_loss;

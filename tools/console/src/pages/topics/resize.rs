@@ -9,6 +9,8 @@ use quire_client::{TopicAlteration, TopicDescription};
 use quire_command::connect;
 use quire_command::failure::Failure;
 use quire_command::output::{self, counted, thousands};
+use quire_command::topic::growth;
+use quire_command::topic::record_loss::NewSettings;
 use quire_command::topic::replicas::ReplicaPlan;
 use quire_command::topic::settings::{MIN_IN_SYNC, has_key_index, setting_of};
 use quire_protocol::limits;
@@ -82,6 +84,8 @@ impl Change for AddPartitions {
             return Err(Failure::failed(what)
                 .hint(format!("to add them anyway, first turn off {KEY_INDEX} in its settings")));
         }
+        let moved_keys =
+            growth::warning(&context.client.admin(), &topic, self.partitions, &NewSettings::new()).await;
         let command = CommandLine::new(&context.options.choice, "topic alter").argument(&self.topic);
         Ok(Preview {
             title: format!("Add {} to {}?", counted(wanted - count, "partition"), self.topic),
@@ -91,9 +95,14 @@ impl Change for AddPartitions {
                     "Keys map to other partitions from then on. Existing records stay where they are, \
                      so a key's old and new records may be read out of order."
                 }
+                @if let Some(warning) = &moved_keys { p.notice.warning { "The topic is compacted, and " (view::text(warning)) "." } }
             },
             command: Some(command.option("--partitions", wanted)),
-            confirmation: Confirmation::Normal("Add"),
+            confirmation: if moved_keys.is_some() {
+                Confirmation::Destructive("Add")
+            } else {
+                Confirmation::Normal("Add")
+            },
         })
     }
 
