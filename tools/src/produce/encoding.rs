@@ -1,53 +1,80 @@
 //! Encodes the keys and values of the input with their schemas.
+//!
+//! Without a flag, a part has the schema that the registry has for the topic. A part without that schema's id would stop the consumers
+//! that use the registry, so it is encoded or refused.
 
+use futures_util::future::join_all;
 use quire_command::choice::ClusterChoice;
 use quire_command::failure::Failure;
 use quire_command::output::one_line;
-use quire_command::schema::{Encoder, RecordPart, likely_schema_id};
+use quire_command::schema::{Encoder, RecordPart};
 use quire_protocol::batch::Header;
 
 use super::{Input, ProduceArgs};
 use crate::record_input::{InputError, InputRecord};
 
+/// A zero byte and a schema's id precede a registered key or value.
+const ID_PREFIX_LEN: usize = 5;
+
 pub(super) struct RecordEncoder {
-    encoders: Vec<(RecordPart, Encoder)>,
-    is_csv: bool,
-    topic: String,
-    /// The parts that have a schema in the registry and no encoder, until the warning about each.
-    unchosen: Vec<RecordPart>,
+    encoders: Vec<PartEncoder>,
+    input: Input,
     has_warned_of_dates: bool,
+}
+
+struct PartEncoder {
+    part: RecordPart,
+    /// Only a default can be an error. It stops the first record that needs the schema, so a dump loads without the registry.
+    encoder: Result<Encoder, String>,
+    /// Whether no flag has chosen the schema. Bytes that have a schema's id then stay as they are.
+    is_default: bool,
 }
 
 impl RecordEncoder {
     pub(super) async fn load(choice: &ClusterChoice, args: &ProduceArgs) -> Result<RecordEncoder, Failure> {
-        if args.schema.names_only_registry() {
-            return Err(Failure::usage("--schema-registry alone encodes nothing").hint(format!(
-                "for the latest version of the subject {}-value, add: --value-schema registry",
-                args.topic
-            )));
-        }
+        let parts = [RecordPart::Key, RecordPart::Value];
         let mut encoders = Vec::new();
-        for part in [RecordPart::Key, RecordPart::Value] {
+        for part in parts {
             let encoder = args.schema.encoder(choice, &args.topic, part, args.schema_id_in_header).await?;
-            encoders.extend(encoder.map(|encoder| (part, encoder)));
+            encoders.extend(encoder.map(|encoder| PartEncoder {
+                part,
+                encoder: Ok(encoder),
+                is_default: false,
+            }));
         }
-        if args.schema_id_in_header && encoders.iter().all(|(_, encoder)| encoder.header().is_none()) {
+        let defaults = parts
+            .map(|part| args.schema.default_encoder(choice, &args.topic, part, args.schema_id_in_header));
+        for (part, found) in parts.into_iter().zip(join_all(defaults).await) {
+            let encoder = match found {
+                Ok(None) => continue,
+                Ok(Some(encoder)) => Ok(encoder),
+                Err(Failure::Error { what, .. }) => Err(what),
+                Err(failure) => return Err(failure),
+            };
+            encoders.push(PartEncoder { part, encoder, is_default: true });
+        }
+
+        if args.schema.names_only_registry() && encoders.is_empty() {
+            return Err(Failure::usage(format!(
+                "--schema-registry encodes nothing: it has no subject {}-value",
+                args.topic
+            ))
+            .hint("name a schema with --value-schema, or leave out --schema-registry"));
+        }
+        if args.schema_id_in_header
+            && encoders.iter().all(|it| it.encoder.as_ref().is_ok_and(|encoder| encoder.header().is_none()))
+        {
             return Err(Failure::usage("--schema-id-in-header needs a registered schema")
                 .hint("give --value-schema registry"));
         }
-        let unchosen = args.schema.unchosen_parts(choice, &args.topic).await;
-        Ok(RecordEncoder {
-            encoders,
-            is_csv: args.input == Input::Csv,
-            topic: args.topic.clone(),
-            unchosen,
-            has_warned_of_dates: false,
-        })
+        Ok(RecordEncoder { encoders, input: args.input, has_warned_of_dates: false })
     }
 
-    /// Returns the parts that have a schema.
+    /// Returns the parts that the input has as JSON. A dump's decoded JSON replaces its bytes only if a flag asks for that.
     pub(super) fn parts(&self) -> Vec<RecordPart> {
-        self.encoders.iter().map(|(part, _)| *part).collect()
+        let is_json =
+            |it: &&PartEncoder| !it.is_default || (it.encoder.is_ok() && self.input != Input::Ndjson);
+        self.encoders.iter().filter(is_json).map(|it| it.part).collect()
     }
 
     /// A null key and a tombstone stay null.
@@ -58,24 +85,45 @@ impl RecordEncoder {
     ) -> Result<InputRecord, InputError> {
         let record = &mut input.record;
         let mut ambiguity = None;
-        for (part, encoder) in &self.encoders {
-            let refused = |why: &str, advice: &str| InputError {
+        let is_csv = self.input == Input::Csv;
+        for PartEncoder { part, encoder, is_default } in &self.encoders {
+            let name = part.name();
+            let error = |what: String, advice: String| InputError {
                 source_name: source_name.to_owned(),
                 line: input.line,
-                what: format!("the {} does not fit its schema: {}", part.name(), one_line(why)),
-                advice: format!("{advice} --{}-schema", part.name()),
+                what,
+                advice,
+            };
+            let refused = |why: &str, advice: &str| {
+                let advice = match is_default {
+                    true => format!(
+                        "the registry has a schema for this topic; to write {name}s without it: --{name}-schema none"
+                    ),
+                    false => format!("{advice} --{name}-schema"),
+                };
+                error(format!("the {name} does not fit its schema: {}", one_line(why)), advice)
             };
             let is_key = *part == RecordPart::Key;
             let Some(bytes) = (if is_key { &mut record.key } else { &mut record.value }) else { continue };
+            let has_id = part.schema_header_value(&record.headers).is_some()
+                || (bytes.len() >= ID_PREFIX_LEN && bytes[0] == 0);
+            if *is_default && has_id {
+                continue;
+            }
+
+            let encoder = encoder.as_ref().map_err(|why| {
+                let advice = "to write keys and values as they are: --schema-registry none";
+                error(format!("the {name} may need the topic's schema: {why}"), advice.to_owned())
+            })?;
             let text = str::from_utf8(bytes).ok().filter(|text| !text.starts_with('\0'));
             let text = text
                 .ok_or_else(|| refused("it is not text in UTF-8", "if it is encoded already, leave out"))?;
-            let encoded = match (self.is_csv, is_key) {
+            let encoded = match (is_csv, is_key) {
                 (true, false) => encoder.encode_row(text),
                 (true, true) => encoder.encode_cell(text),
                 (false, _) => encoder.encode(text),
             };
-            if let Some(schema) = encoder.schema().filter(|_| self.is_csv && !self.has_warned_of_dates) {
+            if let Some(schema) = encoder.schema().filter(|_| is_csv && !self.has_warned_of_dates) {
                 ambiguity = ambiguity.or(if is_key {
                     schema.cell_ambiguity(text)
                 } else {
@@ -101,27 +149,7 @@ impl RecordEncoder {
             );
             add_note(&mut input.note, &warning);
         }
-        self.warn_of_plain_parts(&mut input);
         Ok(input)
-    }
-
-    /// A dump's records have their ids already, and get no warning.
-    fn warn_of_plain_parts(&mut self, input: &mut InputRecord) {
-        let record = &input.record;
-        let is_plain = |part: &mut RecordPart| {
-            let bytes = if *part == RecordPart::Key { &record.key } else { &record.value };
-            let header = part.schema_header_value(&record.headers);
-            bytes.as_ref().is_some_and(|bytes| likely_schema_id(bytes, header).is_none())
-        };
-        for part in self.unchosen.extract_if(.., is_plain) {
-            let name = part.name();
-            let warning = format!(
-                "warning: the registry has a schema for {}, and these {name}s are written without it; \
-                 to encode them, add: --{name}-schema registry   to write them as they are: --{name}-schema none",
-                part.subject(&self.topic)
-            );
-            add_note(&mut input.note, &warning);
-        }
     }
 }
 

@@ -78,6 +78,7 @@ stored as its text; null is a tombstone. A timestamp is in milliseconds or RFC 3
 under \"key_base64\" and \"value_base64\". The output of kcat -J is read too.
 csv begins with a header. Each row becomes a JSON object of strings, or gets the types of --value-schema.
 With a schema, keys and values are given as JSON. 'registry' is the latest version of TOPIC-key or TOPIC-value.
+It is the default if the registry has that subject; 'none' writes the given bytes.
 A line ends with a line feed, or with a carriage return and a line feed, as on Windows (see --keep-cr).")]
 pub struct ProduceArgs {
     /// The topic to write to

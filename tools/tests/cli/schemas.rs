@@ -185,23 +185,38 @@ fn values_with_two_readings_get_a_warning() {
 }
 
 #[test]
-fn plain_values_for_a_topic_with_a_schema_get_one_warning() {
+fn plain_values_for_a_topic_with_a_schema_are_encoded_or_refused() {
     let (url, _requests) = start_registry();
     let dev = start_with_orders(&url);
     dev.create_topic("plain", "1");
-    let warnings = |line: &str, input: &str| {
-        let done = dev.home.quire(&words(line)).write_stdin(input).assert().success();
-        text(&done.get_output().stderr).matches("the registry has a schema for t-value").count()
+    let last = |topic: &str| {
+        dev.home.stdout(&words(&format!("consume {topic} --from -1 --schema-registry none -f %s")))
     };
-    let dump = dev.home.stdout(&words("consume t --json"));
-    let orders = format!("{ANN}\n{BOB}\n");
-    assert_eq!(warnings("produce t --key a", &orders), 1);
-    assert_eq!(warnings("produce t -i ndjson", &dump), 0);
-    for line in ["produce t --value-schema none", "produce t --schema-registry none", "produce plain"] {
-        assert_eq!(warnings(line, &orders), 0, "{line}");
+    let dump = dev.home.stdout(&words("consume t -n 1 --json"));
+    let encoded = "\0\0\0\0\x07\x02\x06ann";
+    for (topic, flags, input, stored) in [
+        ("t", "--key a", format!("{ANN}\n\n"), encoded),
+        ("t", "--value-schema none", ANN.to_owned(), ANN),
+        ("t", "-i ndjson", format!("{{\"value\":{ANN}}}"), encoded),
+        ("t", "--schema-registry none", ANN.to_owned(), ANN),
+        ("t", "-i ndjson", dump.clone(), encoded),
+        ("plain", "--key a", ANN.to_owned(), ANN),
+    ] {
+        dev.home.run_with_stdin(&words(&format!("produce {topic} {flags}")), input);
+        assert_eq!(last(topic), stored, "{topic} {flags}");
     }
+    let refusal = dev.home.expect_failure(&words("produce t text"), 1);
+    assert!(
+        refusal.contains("does not fit its schema") && refusal.contains("--value-schema none"),
+        "{refusal}"
+    );
+
+    // Only a record that has its ids needs no registry.
     dev.home.stdout(&["profile", "registry", &format!("{url}/down")]);
-    assert_eq!(warnings("produce t", &orders), 0);
+    let refusal = dev.home.expect_failure(&["produce", "t", ANN], 1);
+    assert!(refusal.contains("HTTP status 503") && refusal.contains("--schema-registry none"), "{refusal}");
+    dev.home.run_with_stdin(&words("produce plain -i ndjson"), dump);
+    assert_eq!([last("t"), last("plain")], [encoded; 2]);
 }
 
 #[test]

@@ -4,12 +4,9 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::sync::Arc;
-use std::time::Duration;
 
 use clap::Args;
-use futures_util::future::join_all;
 use quire_schema::{Primitive, Schema};
-use tokio::time::timeout;
 
 use super::cache::SchemaCache;
 use super::decoder::PartDecoder;
@@ -22,7 +19,6 @@ use crate::failure::Failure;
 use crate::flags::path_parser;
 
 const HEADING: &str = "Schemas";
-pub(super) const WARNING_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// The schemas of keys and values.
 #[derive(Debug, Clone, Default, Args)]
@@ -95,8 +91,45 @@ impl SchemaArgs {
             Some(SchemaChoice::Registered(lookup)) => lookup.clone(),
         };
         let registry = self.registry(choice)?.ok_or_else(|| no_registry(part))?;
+        Ok(Some(self.registered_encoder(&registry, topic, part, &lookup, is_id_in_header).await?))
+    }
+
+    /// Creates the encoder for the latest version of the topic's subject, if the registry has one and no flag chooses a schema.
+    ///
+    /// # Errors
+    /// If the registry fails, or the schema cannot be loaded or has rules.
+    pub async fn default_encoder(
+        &self,
+        choice: &ClusterChoice,
+        topic: &str,
+        part: RecordPart,
+        is_id_in_header: bool,
+    ) -> Result<Option<Encoder>, Failure> {
+        if self.flags(part).0.is_some() {
+            return Ok(None);
+        }
+        let Some(registry) = self.registry(choice)? else { return Ok(None) };
+        if !registry
+            .has_subject(part.subject(topic))
+            .await
+            .map_err(|error| Failure::failed(error.to_string()))?
+        {
+            return Ok(None);
+        }
+        let lookup = SchemaLookup::Subject { name: part.subject(topic), version: None };
+        Ok(Some(self.registered_encoder(&registry, topic, part, &lookup, is_id_in_header).await?))
+    }
+
+    async fn registered_encoder(
+        &self,
+        registry: &Registry,
+        topic: &str,
+        part: RecordPart,
+        lookup: &SchemaLookup,
+        is_id_in_header: bool,
+    ) -> Result<Encoder, Failure> {
         let RegisteredSchema { schema, id, guid, has_rules, .. } =
-            self.fetch(part, Some(topic), &registry, &lookup).await?;
+            self.fetch(part, Some(topic), registry, lookup).await?;
         if has_rules {
             return Err(Failure::failed(format!("{lookup} has rules, which Quire does not run"))
                 .hint("rules may encrypt or check fields: write these records with Confluent's serializer"));
@@ -105,20 +138,7 @@ impl SchemaArgs {
             true => (Vec::new(), Some(schema.prefix(guid.unwrap_or(id)).into())),
             false => (schema.prefix(id), None),
         };
-        Ok(Some(Encoder { codec: Codec::Schema(schema), prefix, header }))
-    }
-
-    /// Returns the parts for which no flag chooses a schema, although the registry has one for the topic.
-    ///
-    /// This serves only a warning, so a slow or failing registry has none.
-    pub async fn unchosen_parts(&self, choice: &ClusterChoice, topic: &str) -> Vec<RecordPart> {
-        let mut parts = vec![RecordPart::Key, RecordPart::Value];
-        parts.retain(|part| self.flags(*part).0.is_none());
-        let Ok(Some(registry)) = self.registry(choice) else { return Vec::new() };
-        let lookups =
-            parts.iter().map(|part| timeout(WARNING_WAIT_MAX, registry.has_subject(part.subject(topic))));
-        let found = join_all(lookups).await;
-        parts.into_iter().zip(found).filter(|(_, found)| *found == Ok(true)).map(|(part, _)| part).collect()
+        Ok(Encoder { codec: Codec::Schema(schema), prefix, header })
     }
 
     /// Returns whether the command line names a registry, and no schema.

@@ -1,6 +1,7 @@
 //! Decodes the keys and values of consumed records to JSON.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use quire_client::ConsumedRecord;
 use quire_schema::{DataError, Decoded, Framed, Primitive, Schema, SchemaId};
@@ -8,9 +9,10 @@ use serde::ser::{Error, Serialize, SerializeMap, Serializer};
 use serde_json::value::RawValue;
 
 use super::RecordPart;
-use super::args::WARNING_WAIT_MAX;
 use super::cache::{CacheKey, CachedSchema, SchemaCache};
 use super::registry::RegistryError;
+
+const WARNING_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// Decodes records. Clones share their cached schemas. The default decodes nothing.
 #[derive(Debug, Clone, Default)]
@@ -109,7 +111,7 @@ impl Decoder {
         let decoder = if part == RecordPart::Key { &self.key } else { &self.value };
         let PartDecoder::Registry(cache) = decoder else { return false };
         tokio::time::timeout(WARNING_WAIT_MAX, cache.registry.has_subject(part.subject(topic))).await
-            == Ok(true)
+            == Ok(Ok(true))
     }
 
     /// Returns whether a registry or a schema is set.

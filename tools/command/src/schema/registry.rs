@@ -214,9 +214,12 @@ impl Registry {
         None
     }
 
-    /// Returns false too if the registry fails.
-    pub(super) async fn has_subject(&self, name: String) -> bool {
-        self.request(&SchemaLookup::Subject { name, version: None }, None).await.is_ok()
+    pub(super) async fn has_subject(&self, name: String) -> Result<bool, RegistryError> {
+        match self.request(&SchemaLookup::Subject { name, version: None }, None).await {
+            Ok(_) => Ok(true),
+            Err(RegistryError::NoSchema(_)) => Ok(false),
+            Err(error) => Err(error),
+        }
     }
 
     async fn request(

@@ -202,7 +202,11 @@ impl Change for ProduceRecord {
         Ok(Preview {
             title: format!("Produce a record to {}?", self.topic),
             effect,
-            command: Some(self.command(&context.options.choice)?),
+            // The form writes plain text, which the command would encode.
+            command: Some(
+                self.command(&context.options.choice)?
+                    .optional("--schema-registry", context.options.decoder.is_active().then_some("none")),
+            ),
             confirmation: if self.tombstone {
                 Confirmation::Destructive("Produce")
             } else {
