@@ -16,6 +16,9 @@ pub(super) struct RecordDefaults {
     /// A header for every record; may be repeated
     #[arg(short = 'H', long, value_name = "NAME=VALUE")]
     header: Vec<HeaderArg>,
+    /// Write one record without a value, which deletes --key from a compacted topic
+    #[arg(long, requires = "key", conflicts_with_all = ["value", "file", "input", "key_separator", "keep_cr", "from_line"])]
+    pub(super) tombstone: bool,
 }
 
 impl RecordDefaults {
@@ -23,11 +26,14 @@ impl RecordDefaults {
         self.key.is_some()
     }
 
-    /// Adds the headers, and the key if the record has none.
+    /// Adds the headers, and the key if the record has none. A tombstone loses its value.
     pub(super) fn apply(&self, mut input: InputRecord) -> InputRecord {
         let record = &mut input.record;
         if let (None, Some(key)) = (&record.key, &self.key) {
             record.key = Some(Bytes::copy_from_slice(key.as_bytes()));
+        }
+        if self.tombstone {
+            record.value = None;
         }
         record.headers.extend(self.header.iter().map(|header| Header {
             key: header.name.clone(),
@@ -49,8 +55,11 @@ mod tests {
 
     #[test]
     fn a_record_keeps_its_own_key_and_gets_every_header() {
-        let given =
-            RecordDefaults { key: Some("k".into()), header: vec!["a=b=c".parse().expect("a header")] };
+        let given = RecordDefaults {
+            key: Some("k".into()),
+            header: vec!["a=b=c".parse().expect("a header")],
+            tombstone: false,
+        };
         let completed = given.apply(record_from_value("v")).record;
         assert_eq!((completed.key, completed.value), (Some("k".into()), Some("v".into())));
         assert_eq!(completed.headers, [Header { key: "a".into(), value: Some("b=c".into()) }]);

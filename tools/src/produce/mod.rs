@@ -65,6 +65,7 @@ const WAIT_NOTICE_DELAY: Duration = Duration::from_millis(500);
 Examples:
   quire produce greetings hello
   quire produce users '{\"name\": \"Ann\"}' --key ann --header source=signup
+  quire produce users --key ann --tombstone
   echo hello | quire produce greetings
   quire produce flights --file flights.ndjson.gz --input ndjson
   quire produce users --key-separator : < users.txt
@@ -177,9 +178,9 @@ fn parse_separator(text: &str) -> Result<String, String> {
 }
 
 impl ProduceArgs {
-    /// Returns the record value given on the command line, if any.
+    /// Returns the record value given on the command line, if any. That of `--tombstone` is empty.
     fn command_line_value(&self) -> Option<&str> {
-        self.value.as_deref().filter(|value| *value != "-")
+        self.value.as_deref().filter(|value| *value != "-").or(self.given.tombstone.then_some(""))
     }
 
     fn format(&self) -> Result<InputFormat, Failure> {

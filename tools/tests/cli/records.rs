@@ -5,7 +5,7 @@ use std::io::Write;
 
 use serde_json::{Value, json};
 
-use crate::support::{Dev, error_text, path, sample_file, text};
+use crate::support::{Dev, error_text, path, sample_file, text, words};
 
 #[test]
 fn keyed_lines_round_trip() {
@@ -178,4 +178,18 @@ fn an_empty_input_is_no_failure_and_a_carriage_return_can_be_kept() {
     dev.home.run_with_stdin(&["produce", "t"], "a\r\n");
     dev.home.run_with_stdin(&["produce", "t", "--keep-cr"], "b\r\n");
     assert_eq!(dev.home.stdout(&["consume", "t", "--format", "[%s]"]), "[a][b\r]");
+}
+
+#[test]
+fn a_tombstone_has_a_key_and_no_value() {
+    let dev = Dev::with_partitions("t", "1");
+    dev.home.run_with_stdin(&words("produce t --key ann --tombstone"), "this input is not read\n");
+    for flags in
+        ["--tombstone", "v --key ann --tombstone", "-k = --tombstone", "--key ann --tombstone -i ndjson"]
+    {
+        dev.home.expect_failure(&words(&format!("produce t {flags}")), 2);
+    }
+
+    let records = dev.home.json(&words("consume t --json"));
+    assert!(records.len() == 1 && records[0]["key"] == "ann" && records[0]["value"].is_null(), "{records:?}");
 }
