@@ -14,3 +14,5 @@ pub enum Interface {
 pub const LIVE_LABEL: &str = "While its members run";
 /// The label of the console's checkbox for `--overwrite-keys`.
 pub const OVERWRITE_KEYS_LABEL: &str = "Also to compacted and key-indexed topics";
+/// The label of the console's checkbox for `--overwrite-keys` with `--into`.
+pub const REPLACE_NEWER_LABEL: &str = "Also records whose keys have newer values";

@@ -46,7 +46,13 @@ impl RecordDefaults {
 /// Builds the single record whose value is on the command line.
 pub(super) fn record_from_value(value: &str) -> InputRecord {
     let value = Some(Bytes::copy_from_slice(value.as_bytes()));
-    InputRecord { line: 1, record: Record { value, ..Record::default() }, partition: None, note: None }
+    InputRecord {
+        line: 1,
+        record: Record { value, ..Record::default() },
+        partition: None,
+        is_dumped: false,
+        note: None,
+    }
 }
 
 #[cfg(test)]

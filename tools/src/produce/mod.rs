@@ -5,6 +5,7 @@
 //! ```
 
 mod conditional;
+mod dump;
 mod encoding;
 mod given;
 mod placement;
@@ -45,6 +46,7 @@ use crate::obstacles;
 use crate::record_input::{CsvArgs, CsvInput, InputError, InputRecord, LineFormat, RecordInput};
 
 use conditional::ConditionArgs;
+use dump::DumpGuard;
 use encoding::RecordEncoder;
 use given::RecordDefaults;
 use placement::KeyPlacement;
@@ -115,6 +117,9 @@ pub struct ProduceArgs {
     /// Write each line of ndjson to the partition in its field "partition"
     #[arg(long, conflicts_with_all = ["partition", "if_offset", "if_key_offset"])]
     keep_partitions: bool,
+    /// Let the records of a dump replace newer values of their keys in a compacted or key-indexed topic
+    #[arg(long)]
+    overwrite_keys: bool,
     #[command(flatten)]
     condition: ConditionArgs,
     /// How batches are compressed
@@ -253,6 +258,7 @@ async fn produce(
     if args.condition.is_given() {
         return run.send_conditionally(client).await;
     }
+    run.dump_guard = DumpGuard::new(client, args).await?;
     // Handle signals only now, so that Ctrl-C kills the process while it waits for the broker or first input.
     let mut stop = StopSignals::listen()?;
     let (watched, progress) = (run.producer.clone(), run.progress.clone());
@@ -272,6 +278,7 @@ async fn produce(
     run.progress.clear();
     let had_input = outcome.is_err() || run.next_line != args.from_line;
     run.account.print(args, run.started.elapsed(), had_input)?;
+    let exit = run.dump_guard.report();
     let stopped = match given_up {
         true => Some(StopReason::Interrupted),
         false => run.account.failed.take().map(StopReason::NotDelivered).or(outcome.err()),
@@ -287,7 +294,7 @@ async fn produce(
                     "the value is the name {file}; for what is in that file: --file {file}"
                 ));
             }
-            Ok(Exit::Done)
+            Ok(exit)
         }
         Some(StopReason::Interrupted) => {
             output::note(&run.interruption_message());
@@ -314,6 +321,8 @@ async fn check_topic(client: &Client, args: &ProduceArgs) -> Result<(), Failure>
 
 enum StopReason {
     BadInput(InputError),
+    /// The topic could not be searched for a newer value of the line's key.
+    Unchecked(u64, Failure),
     NotDelivered(DeliveryFailure),
     /// The line has a key, and the topic's partitioner is unknown.
     UnknownPartition {
@@ -365,6 +374,7 @@ struct ProduceRun<'a> {
     producer: Producer,
     placement: KeyPlacement,
     trace: Option<Trace>,
+    dump_guard: DumpGuard,
     records: mpsc::Receiver<Result<BufferedRecord, InputError>>,
     outstanding: VecDeque<(u64, Delivery)>,
     enqueued: u64,
@@ -428,6 +438,7 @@ impl<'a> ProduceRun<'a> {
             enqueued: 0,
             records,
             trace: args.trace.then(|| Trace::start(&args.topic)),
+            dump_guard: DumpGuard::default(),
             outstanding: VecDeque::new(),
             next_line: args.from_line,
             account: Summary::default(),
@@ -470,6 +481,11 @@ impl<'a> ProduceRun<'a> {
     }
 
     async fn enqueue(&mut self, read: BufferedRecord) -> Result<(), StopReason> {
+        let left_out = self.dump_guard.leaves_out(&read.input).await;
+        if left_out.map_err(|failure| StopReason::Unchecked(read.input.line, failure))? {
+            self.next_line = read.input.line + 1;
+            return Ok(());
+        }
         let partition = self.args.partition.or(read.input.partition);
         let (line, record) = self.complete_record(read);
         if record.key.is_some() && self.placement.is_unknown() {
@@ -717,6 +733,7 @@ impl ResumePoint {
             StopReason::BadInput(error) => {
                 (error.line, Failure::failed(error.to_string()).hint(error.advice))
             }
+            StopReason::Unchecked(line, failure) => (line, failure),
             StopReason::NotDelivered(failed) => {
                 let what = match args.command_line_value() {
                     Some(_) => "the record was not acknowledged".to_owned(),

@@ -45,6 +45,8 @@ pub struct InputRecord {
     pub record: Record,
     /// The partition that the line names, if the format keeps it.
     pub partition: Option<u32>,
+    /// Whether the line has an offset, so that it is the copy of an earlier record.
+    pub is_dumped: bool,
     /// A warning about a likely mistake in the input.
     pub note: Option<String>,
 }
@@ -129,6 +131,7 @@ impl RecordInput {
             if has_schema && self.line == 1 && self.buffer.starts_with(BYTE_ORDER_MARK) {
                 self.buffer.drain(..BYTE_ORDER_MARK.len());
             }
+            let mut is_dumped = false;
             let record = match &self.format {
                 LineFormat::Lines { key_separator: None }
                     if self.encoded_parts.contains(&RecordPart::Value) =>
@@ -139,7 +142,9 @@ impl RecordInput {
                     parse_plain_line(&self.buffer, key_separator.as_deref())?
                 }
                 LineFormat::Ndjson | LineFormat::NdjsonWithPartitions => {
-                    parse_ndjson_line(strip_bom(&self.buffer, self.line), &self.encoded_parts)?
+                    let parsed = parse_ndjson_line(strip_bom(&self.buffer, self.line), &self.encoded_parts)?;
+                    is_dumped = matches!(parsed, Some((_, true)));
+                    parsed.map(|(record, _)| record)
                 }
             };
             if let Some(record) = record {
@@ -147,7 +152,7 @@ impl RecordInput {
                 let has_partition = self.format == LineFormat::NdjsonWithPartitions;
                 let partition =
                     has_partition.then(|| parse_partition(strip_bom(&self.buffer, self.line))).transpose()?;
-                return Ok(Some(InputRecord { line: self.line, record, partition, note }));
+                return Ok(Some(InputRecord { line: self.line, record, partition, is_dumped, note }));
             }
         }
     }
@@ -358,14 +363,16 @@ fn strip_bom(text: &[u8], line: u64) -> &[u8] {
     text.strip_prefix(BYTE_ORDER_MARK).filter(|_| line == 1).unwrap_or(text)
 }
 
-/// Parses one line of JSON into a record; `None` for a blank line.
-fn parse_ndjson_line(line: &[u8], encoded: &[RecordPart]) -> Result<Option<Record>, LineError> {
+/// Parses one line of JSON into a record, and returns whether the line has an offset; `None` for a blank line.
+fn parse_ndjson_line(line: &[u8], encoded: &[RecordPart]) -> Result<Option<(Record, bool)>, LineError> {
     if line.iter().all(u8::is_ascii_whitespace) {
         return Ok(None);
     }
     parse_native_ndjson(line, encoded)
         .or_else(|problem| {
-            kcat::parse_record(line).map_err(|error| kcat_format_error(line, &error).unwrap_or(problem))
+            kcat::parse_record(line)
+                .map(|record| (record, true))
+                .map_err(|error| kcat_format_error(line, &error).unwrap_or(problem))
         })
         .map(Some)
 }
@@ -388,7 +395,7 @@ fn kcat_format_error(line: &[u8], error: &serde_json::Error) -> Option<LineError
     })
 }
 
-fn parse_native_ndjson(line: &[u8], encoded: &[RecordPart]) -> Result<Record, LineError> {
+fn parse_native_ndjson(line: &[u8], encoded: &[RecordPart]) -> Result<(Record, bool), LineError> {
     let text = std::str::from_utf8(line).map_err(|error| {
         let column = error.valid_up_to() + 1;
         LineError::new(
@@ -426,12 +433,13 @@ fn parse_native_ndjson(line: &[u8], encoded: &[RecordPart]) -> Result<Record, Li
         }
         return Err(LineError::new("no \"value\" in it", NDJSON_ADVICE));
     }
-    Ok(Record {
+    let record = Record {
         key: key.or(decode_field("key", fields.key, fields.key_base64.as_deref())?),
         value: value.or(decode_field("value", fields.value, fields.value_base64.as_deref())?),
         timestamp,
         headers: fields.headers.map(|raw| parse_headers(raw.get())).transpose()?.unwrap_or_default(),
-    })
+    };
+    Ok((record, fields.offset.is_some()))
 }
 
 /// Diagnoses a line that failed to parse, such as multi-line JSON or an object with other fields.

@@ -18,7 +18,7 @@ use std::io::{self, IsTerminal, Write};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use clap::Args;
+use clap::{ArgGroup, Args};
 use futures_util::FutureExt;
 use quire_admin::question;
 use quire_client::{
@@ -30,6 +30,7 @@ use quire_command::choice::ClusterChoice;
 use quire_command::connect;
 use quire_command::failure::{Exit, Failure};
 use quire_command::flags::PartitionRange;
+use quire_command::interface::Interface;
 use quire_command::offset_list::PositionOrOffsets;
 use quire_command::output::{self, counted};
 use quire_command::record::filter::FilterArgs;
@@ -37,6 +38,7 @@ use quire_command::record_format::Template;
 use quire_command::replay::continuation::{Between, Continuation};
 use quire_command::replay::copied::{CopiedRecords, SearchStart};
 use quire_command::replay::copy::{self, Copy, CopyPartitioner};
+use quire_command::replay::newer_values::{NewerValues, enqueue_unless_outdated};
 use quire_command::replay::progress::SendProgress;
 use quire_command::replay::speed::{parse_speed, speed_factor};
 use quire_command::replay::to_origin::{Action, OriginSender};
@@ -58,6 +60,7 @@ const SPEED_STEPS: [f64; 3] = [1.0, 2.0, 5.0];
 
 /// Play history again: as recorded, N times faster, or flat out.
 #[derive(Debug, Args)]
+#[command(group = ArgGroup::new("destination").args(["into", "to_origin"]).multiple(true))]
 #[command(after_help = "\
 Records of all partitions come in one stream, in the order of their timestamps, each when it is due: the first at once,
 the others at their distance from it, divided by the speed. It ends at the end as it was at the start, or before.
@@ -67,7 +70,8 @@ If the output is piped into another command, that one gets the keys.
 
 --into produces the records again, with their keys, values, headers and compression. Their timestamps are those of the replay,
 unless --keep-timestamps is given; quire.replay.timestamp (ms), .topic, .partition and .offset are headers that say where they
-come from. If it is stopped or fails, it prints the command that continues.
+come from. If it is stopped or fails, it prints the command that continues. In a compacted or key-indexed topic it leaves out
+the records whose keys have newer values there, unless --overwrite-keys is given.
 
 --to-origin sends the outstanding dead letters of a worker pool or share group back to the partition that they came from, as they
 were there, and flat out unless --speed is given. Every group of that topic gets them again. The group TOPIC@sent stores which
@@ -126,8 +130,8 @@ pub struct ReplayArgs {
     /// Send dead letters back to the topic and partition that they came from
     #[arg(long, conflicts_with_all = ["into", "into_profile", "format", "parse_json"])]
     to_origin: bool,
-    /// With --to-origin: also send to compacted and key-indexed topics, where each record becomes its key's latest
-    #[arg(long, requires = "to_origin", conflicts_with_all = ["into", "format", "parse_json"])]
+    /// With --into or --to-origin: let records replace newer values of their keys in compacted and key-indexed topics
+    #[arg(long, requires = "destination", conflicts_with_all = ["keep_newer_keys", "format", "parse_json"])]
     overwrite_keys: bool,
     /// With --to-origin: also send letters that cannot be checked against their originals, or that differ from them
     #[arg(long, requires = "to_origin", conflicts_with_all = ["into", "format", "parse_json"])]
@@ -235,6 +239,16 @@ impl ReplayArgs {
             since => since,
         };
         CopiedRecords::find(destination, into, since, &self.topic).await
+    }
+
+    /// Reads the values that the copies must not replace.
+    async fn newer_values(&self, destination: &Client) -> Result<Option<NewerValues>, Failure> {
+        let (Some(into), false) = (&self.into, self.overwrite_keys) else { return Ok(None) };
+        let mut newer = NewerValues::of(destination, into, Interface::CommandLine).await?;
+        if let Some(newer) = &mut newer {
+            newer.read_before_replay(&self.topic).await?;
+        }
+        Ok(newer)
     }
 
     async fn builder(
@@ -405,6 +419,7 @@ async fn replay(
         false => Extent { records_max: 0, first: None, last: None },
     };
     let copied = args.copied_records(other).await?;
+    let newer_values = args.newer_values(other).await?;
     let (mut replay, lacks_deleted) = open(&builder, args, producing.as_ref()).await?;
     if args.into.as_ref() == Some(&args.topic) && client.cluster_id() == other.cluster_id() {
         output::note(&copy::describe_copy_into_itself(&args.topic, replay.records_max()));
@@ -416,6 +431,7 @@ async fn replay(
         has_max_gap: args.max_gap.is_some(),
     };
     let mut run = ReplayRun::start(args, selection, &replay, bounds, producing, held, copied)?;
+    run.newer_values = newer_values;
     if let Sink::Origin(sender) = &mut run.sink
         && !args.dry_run
     {
@@ -445,12 +461,21 @@ async fn replay(
             args.topic
         ));
     }
+    // With `--keep-newer-keys`, the user expects that records are left out.
+    let newer_values =
+        run.newer_values.as_ref().filter(|newer| !args.keep_newer_keys && newer.is_incomplete());
+    let left_out = newer_values.and_then(NewerValues::describe_left_out);
+    if let Some(left_out) = &left_out {
+        output::note(&format!("warning: {left_out}"));
+    }
     outcome.map(|exit| {
-        run.skipped.exit_code(if (lacks_deleted || lacks_history) && exit == Exit::Done {
-            Exit::Failed
-        } else {
-            exit
-        })
+        run.skipped.exit_code(
+            if (lacks_deleted || lacks_history || left_out.is_some()) && exit == Exit::Done {
+                Exit::Failed
+            } else {
+                exit
+            },
+        )
     })
 }
 
@@ -501,6 +526,7 @@ struct ReplayRun<'a> {
     skipped: consume::SkippedBatches,
     held: HeldPartitions,
     copied: CopiedRecords,
+    newer_values: Option<NewerValues>,
 }
 
 /// An event that occurs while waiting for the next record.
@@ -551,6 +577,7 @@ impl<'a> ReplayRun<'a> {
             skipped: consume::SkippedBatches::default(),
             held,
             copied,
+            newer_values: None,
         })
     }
 
@@ -692,7 +719,7 @@ impl<'a> ReplayRun<'a> {
             },
             Sink::Copy(copy) => tokio::select! {
                 biased;
-                enqueued = copy.enqueue(record, compression) => enqueued?,
+                enqueued = enqueue_unless_outdated(copy, self.newer_values.as_mut(), record, compression) => enqueued?,
                 () = self.stop.stop() => return Ok(Some(StopReason::Interrupted)),
             },
             Sink::Origin(sender) => tokio::select! {

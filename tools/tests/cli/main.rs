@@ -42,6 +42,7 @@ mod links;
 mod logs;
 mod mirrors;
 mod needs;
+mod newer_values;
 mod offset_lists;
 mod operations;
 mod outages;

@@ -147,8 +147,8 @@ fn skipping_copies_leaves_each_key_of_a_compacted_topic_at_its_newest_value() {
     dev.home.stdout(&words("replay t --into latest --flat-out --from 0=2,1=0 --until 0=3,1=2"));
 
     dev.home.stdout(&words("replay t --into latest --flat-out --skip-copied 0=0"));
-    // Offsets cannot order the values of "b", which are in two partitions, so both are sent again.
-    assert_eq!(dev.home.stdout(&words("consume latest --format %k%s,")), "a3,b4,c5,b2,b4,c6,");
+    // Offsets cannot order the values of "b", which are in two partitions, so the newer one is sent again.
+    assert_eq!(dev.home.stdout(&words("consume latest --format %k%s,")), "a3,b4,c5,b4,c6,");
 }
 
 #[test]

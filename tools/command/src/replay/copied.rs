@@ -7,7 +7,7 @@
 //! A key with records in several source partitions can then be sent again, and still ends at its newest value.
 //!
 //! A copy that fits the destination only without those headers cannot be recognized. A rejected record arrives after the later
-//! records that were accepted.
+//! records that were accepted, unless [`super::newer_values`] leaves it out.
 
 use std::collections::{HashMap, HashSet};
 use std::fmt;
@@ -64,10 +64,10 @@ struct NewestCopy {
 
 /// The original of a copy.
 #[derive(Debug, Clone, Copy)]
-struct Origin {
-    partition: PartitionIndex,
-    offset: u64,
-    timestamp: Timestamp,
+pub(super) struct Origin {
+    pub(super) partition: PartitionIndex,
+    pub(super) offset: u64,
+    pub(super) timestamp: Timestamp,
 }
 
 impl SearchStart {
@@ -283,7 +283,7 @@ async fn list_ends(client: &Client, topic: &TopicDescription) -> Result<Vec<Part
 }
 
 /// Returns the original, if the last replay of this record was from `source`.
-fn origin_in(source: &str, copy: &ConsumedRecord) -> Option<Origin> {
+pub(super) fn origin_in(source: &str, copy: &ConsumedRecord) -> Option<Origin> {
     if copy.header_str(TOPIC_HEADER)? != source {
         return None;
     }

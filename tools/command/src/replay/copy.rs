@@ -1,6 +1,6 @@
 //! `--into`: produces replayed records to a topic, with headers that record their origin.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use clap::ValueEnum;
@@ -64,7 +64,7 @@ pub struct Copy {
     /// The skipped records whose keys have newer values in the destination.
     outdated: u64,
     /// The copies that fit the destination only without the headers of their origin.
-    unlabelled: u64,
+    unlabelled: BTreeSet<(PartitionIndex, Offset)>,
     /// Records acknowledged.
     pub acknowledged: u64,
     /// Records that were rejected, or not acknowledged in time.
@@ -116,7 +116,7 @@ impl Copy {
             has_gap: false,
             skipped: 0,
             outdated: 0,
-            unlabelled: 0,
+            unlabelled: BTreeSet::new(),
             acknowledged: 0,
             failed: 0,
         })
@@ -325,6 +325,11 @@ impl Copy {
         first_failure
     }
 
+    /// Returns where the copies are that lack the headers of their origin.
+    pub(super) fn unlabelled(&self) -> &BTreeSet<(PartitionIndex, Offset)> {
+        &self.unlabelled
+    }
+
     /// Returns the number of in-flight records.
     pub fn outstanding(&self) -> u64 {
         self.outstanding.iter().filter(|pending| pending.delivery.is_some()).count() as u64
@@ -346,8 +351,11 @@ impl Copy {
         let (into, acknowledged, failed, on_the_way) =
             (&self.topic, self.acknowledged, self.failed, self.outstanding());
         let mut summary = format!("{} acknowledged by \"{into}\"", counted(acknowledged, "record"));
-        if self.unlabelled > 0 {
-            summary += &format!(" ({} too large for the quire.replay headers)", thousands(self.unlabelled));
+        if !self.unlabelled.is_empty() {
+            summary += &format!(
+                " ({} too large for the quire.replay headers)",
+                thousands(self.unlabelled.len() as u64)
+            );
         }
         if self.skipped > self.outdated {
             summary += &format!(", {} copied before", thousands(self.skipped - self.outdated));
@@ -404,7 +412,7 @@ impl Copy {
 
         record.headers.truncate(record.headers.len() - ORIGIN_HEADERS);
         let sent = self.send_compressed(partition, &record, compression).await?;
-        self.unlabelled += 1;
+        self.unlabelled.insert((sent.partition, sent.offset));
         Ok(sent)
     }
 

@@ -4,6 +4,7 @@ pub mod continuation;
 pub mod copied;
 pub mod copy;
 pub mod dry_run;
+pub mod newer_values;
 mod originals;
 pub mod progress;
 pub mod span;

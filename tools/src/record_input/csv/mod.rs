@@ -98,7 +98,13 @@ impl CsvInput {
                 self.note = Some(format!("line {line} is the first row with an empty key cell"));
             }
             let record = Record { key, value: Some(value.into()), ..Record::default() };
-            return Ok(Some(InputRecord { line, record, partition: None, note: self.note.take() }));
+            return Ok(Some(InputRecord {
+                line,
+                record,
+                partition: None,
+                is_dumped: false,
+                note: self.note.take(),
+            }));
         }
         Ok(None)
     }

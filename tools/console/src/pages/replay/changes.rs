@@ -8,12 +8,13 @@ use maud::{Html, html};
 use quire_client::acl::{Operation, ResourceType};
 use quire_client::{Client, Position, Replay, Timestamp};
 use quire_command::failure::Failure;
-use quire_command::interface::Interface;
+use quire_command::interface::{Interface, REPLACE_NEWER_LABEL};
 use quire_command::offset_list::OffsetList;
 use quire_command::output::{counted, thousands};
 use quire_command::replay::copied::CopiedRecords;
 use quire_command::replay::copy::{Copy, CopyPartitioner, describe_copy_into_itself};
 use quire_command::replay::dry_run::DryRun;
+use quire_command::replay::newer_values::NewerValues;
 use quire_command::{advice, connect, partitioner, time};
 use quire_protocol::CollectBTree;
 use serde::{Deserialize, Serialize};
@@ -49,6 +50,9 @@ pub struct IntoTopic {
     /// Whether records are sent although the destination has copies of them.
     #[serde(default)]
     repeat: bool,
+    /// Whether records may replace newer values of their keys.
+    #[serde(default)]
+    overwrite_keys: bool,
     /// The offsets from which the preview has searched the destination for copies; empty if it has not.
     #[serde(default)]
     searched_from: String,
@@ -70,6 +74,7 @@ pub fn into_topic_panel(context: &Context, selection: &Selection) -> Html {
             } }))
             (Pace::FLAT_OUT.fields())
             label.check { input type="checkbox" name="repeat" value="true"; (REPEAT_LABEL) }
+            label.check { input type="checkbox" name="overwrite_keys" value="true"; (REPLACE_NEWER_LABEL) }
             button { "Replay into it…" }
         }
     };
@@ -84,7 +89,10 @@ impl IntoTopic {
     }
 
     fn add_options(&self, command: CommandLine) -> CommandLine {
-        command.option("--into", &self.into).option("--partitioner", &self.partitioner)
+        command
+            .option("--into", &self.into)
+            .option("--partitioner", &self.partitioner)
+            .flag("--overwrite-keys", self.overwrite_keys)
     }
 
     async fn start_copy(&self, client: &Client) -> Result<Copy, Failure> {
@@ -160,6 +168,7 @@ impl Change for IntoTopic {
         })
         .await?;
         let held = selection.held_back(context).await?;
+        let has_key_state = NewerValues::of(client, &self.into, Interface::Console).await?.is_some();
         let effect = html! {
             (selection.held_back_notice(&held))
             @if has_deleted { p.notice.warning { (DELETED_RECORDS) } }
@@ -171,6 +180,11 @@ impl Change for IntoTopic {
                 Some(hash) => { "by the key, with " (partitioner::describe(hash)) "." },
                 None => "each copy goes to the partition of its original.",
             } }
+            @if has_key_state && self.overwrite_keys {
+                p.notice.warning { "Each copy becomes its key's latest record, also where the destination has a newer value." }
+            } @else if has_key_state {
+                p.notice { "The replay reads the destination, and leaves out the records whose keys have newer values there." }
+            }
             @if !is_searched {
                 p.notice.warning { "The replay does not look for earlier copies, so a second run sends the records a second time." }
             } @else if copied > 0 {
@@ -192,6 +206,8 @@ impl Change for IntoTopic {
             ),
             confirmation: if records == 0 {
                 Confirmation::NothingToDo
+            } else if has_key_state && self.overwrite_keys {
+                Confirmation::Destructive("Replay")
             } else {
                 Confirmation::Normal("Replay")
             },
@@ -201,9 +217,13 @@ impl Change for IntoTopic {
     async fn apply(self, context: &Arc<Context>) -> Result<Outcome, Failure> {
         let copy = self.start_copy(&context.client).await?;
         let copied = self.copied_records(&context.client).await?;
+        let newer = match self.overwrite_keys {
+            true => None,
+            false => NewerValues::of(&context.client, &self.into, Interface::Console).await?.map(Box::new),
+        };
         let title = format!("Replay {} into {}", self.topic, self.into);
         let selection = self.selection()?;
-        let destination = Destination::Topic(Box::new(copy), Box::new(copied), selection.window);
+        let destination = Destination::Topic(Box::new(copy), Box::new(copied), newer, selection.window);
         let replay =
             open_same(&context.client, &[&self.topic, &self.into], &selection, &self.previewed).await?;
         start_job(context, title, selection, replay, destination, move |command| self.add_options(command))

@@ -8,6 +8,7 @@ use quire_command::output::{counted, thousands};
 use quire_command::replay::continuation::Continuation;
 use quire_command::replay::copied::CopiedRecords;
 use quire_command::replay::copy::Copy;
+use quire_command::replay::newer_values::{NewerValues, enqueue_unless_outdated};
 use quire_command::replay::to_origin::OriginSender;
 use quire_command::time;
 use tokio::time::interval;
@@ -19,7 +20,7 @@ use crate::jobs::Job;
 const REPORT_INTERVAL: Duration = Duration::from_millis(250);
 
 pub enum Destination {
-    Topic(Box<Copy>, Box<CopiedRecords>, Window),
+    Topic(Box<Copy>, Box<CopiedRecords>, Option<Box<NewerValues>>, Window),
     Origin(Box<OriginSender>),
 }
 
@@ -52,7 +53,7 @@ pub async fn run(
     match &destination {
         _ if ending == Ok(Ending::End) => {}
         Destination::Origin(_) => job.set_continuation(command(Vec::new())),
-        Destination::Topic(copy, copied, window) => {
+        Destination::Topic(copy, copied, _, window) => {
             if let Some(rest) = Continuation::after(copy, copied, replay.ranges(), window.times()) {
                 job.set_continuation(command(rest.options()));
                 if rest.repeats > 0 {
@@ -111,7 +112,17 @@ async fn send_all(
             }
             Some(record) => {
                 clock = clock.map(|clock| clock.max(replay.play_time()));
-                destination.enqueue(record?, replay.compression()).await?;
+                let (record, compression) = (record?, replay.compression());
+                // The first read of a large destination takes long, and Stop must end it.
+                if let Destination::Topic(_, _, Some(newer), _) = destination
+                    && !newer.has_read()
+                {
+                    tokio::select! {
+                        read = newer.read_before_replay(&record.topic) => read?,
+                        () = job.stop_requested() => return Ok(Ending::Stopped),
+                    }
+                }
+                destination.enqueue(record, compression).await?;
             }
         }
     }
@@ -120,9 +131,9 @@ async fn send_all(
 impl Destination {
     async fn enqueue(&mut self, record: ConsumedRecord, compression: Compression) -> Result<(), Failure> {
         match self {
-            Destination::Topic(copy, copied, _) => match copied.should_skip(&record) {
+            Destination::Topic(copy, copied, newer, _) => match copied.should_skip(&record) {
                 true => Ok(copy.skip(&record).await?),
-                false => Ok(copy.enqueue(record, compression).await?),
+                false => enqueue_unless_outdated(copy, newer.as_deref_mut(), record, compression).await,
             },
             Destination::Origin(sender) => sender.enqueue(&record).await,
         }
@@ -160,7 +171,13 @@ impl Destination {
 
     /// Says which records were not sent although the job went on.
     fn problems(&self) -> Vec<String> {
-        let Destination::Origin(sender) = self else { return Vec::new() };
+        let sender = match self {
+            Destination::Origin(sender) => sender,
+            Destination::Topic(_, _, newer, _) => {
+                let incomplete = newer.as_ref().filter(|newer| newer.is_incomplete());
+                return Vec::from_iter(incomplete.and_then(|newer| newer.describe_left_out()));
+            }
+        };
         let failures = sender.origins().filter_map(|(topic, partition, summary)| {
             Some(format!("{topic}, partition {partition}: {}", summary.describe_failure()?))
         });
