@@ -109,7 +109,7 @@ impl ProducerInner {
         let after = self.options.delivery_timeout;
         timeout_at((called_at + after).into(), lookup).await.unwrap_or_else(|_| {
             let cause = last_error.latest().unwrap_or_else(|| self.on_unanswered_lookup(after));
-            Err(SendError::DeliveryTimeout { after, cause: Some(Box::new(cause)) })
+            Err(SendError::timed_out(after, Some(cause)))
         })
     }
 

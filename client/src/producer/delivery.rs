@@ -193,7 +193,7 @@ impl BatchCompletion {
     }
 }
 
-/// The only handle that completes a batch. Dropping it, as in a panic, fails the batch as closed.
+/// The only handle that completes a batch. Dropping it, as in a panic, fails the batch with an unknown outcome.
 #[derive(Debug)]
 pub(super) struct Completer {
     completion: Arc<BatchCompletion>,
@@ -216,7 +216,9 @@ impl Completer {
 
 impl Drop for Completer {
     fn drop(&mut self) {
-        self.completion.complete(Err(SendError::Closed));
+        if !self.completion.is_done() {
+            self.completion.complete(Err(SendError::Closed.with_unknown_outcome()));
+        }
     }
 }
 
@@ -277,7 +279,7 @@ mod tests {
         ));
         let delivery = Delivery::new(Arc::clone(completer.completion()), 0, Timestamp(0));
         drop(completer);
-        assert_eq!(delivery.now_or_never().expect("done"), Err(SendError::Closed));
+        assert_eq!(delivery.now_or_never().expect("done"), Err(SendError::Closed.with_unknown_outcome()));
     }
 
     #[tokio::test]

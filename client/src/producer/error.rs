@@ -8,6 +8,8 @@ use quire_protocol::{ErrorCode, PartitionIndex, limits};
 use crate::error::Error;
 
 /// Why a record was not delivered. Several records of one batch share one error.
+///
+/// The record was not stored, unless [`SendError::is_outcome_unknown`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum SendError {
@@ -39,23 +41,32 @@ pub enum SendError {
     },
     /// The producer's memory stayed full for the whole delivery timeout, or was full for
     /// [`Producer::try_enqueue`](crate::Producer::try_enqueue). The record was not sent.
-    #[error("the producer's {memory_bytes} bytes of memory {}", describe_full(*after))]
+    #[error("the producer's {memory_bytes} bytes of memory {}; the record was not sent", describe_full(*after))]
     BufferFull {
         /// The size of the producer's memory for unacknowledged records (bytes).
         memory_bytes: usize,
         /// How long the producer waited for memory.
         after: Duration,
     },
-    /// No acknowledgement in time. Whether it was appended is unknown if it had been sent.
-    #[error("not acknowledged within {after:?}{}", cause.as_ref().map(|c| format!(": {c}")).unwrap_or_default())]
+    /// No acknowledgement in time.
+    #[error("{}; {}", describe_timeout(*after, cause.as_deref()), describe_outcome(*is_outcome_unknown))]
     DeliveryTimeout {
-        /// The delivery timeout.
+        /// The delivery timeout, or the timeout of the call.
         after: Duration,
         /// The last error before the timeout, if any.
         cause: Option<Box<Error>>,
+        /// Whether a broker may have the record, or may still receive it.
+        is_outcome_unknown: bool,
     },
-    /// The producer was closed or dropped before it was acknowledged.
-    #[error("the producer was closed before the record was acknowledged")]
+    /// An attempt got no definite response, and then an error other than a timeout ended the retries. The record may be stored.
+    #[error("{}; {}", cause.describe_cause(), describe_outcome(true))]
+    #[non_exhaustive]
+    OutcomeUnknown {
+        /// The error that ended the retries.
+        cause: Box<SendError>,
+    },
+    /// The producer was closed or dropped before a broker had the record.
+    #[error("the producer was closed before the record was stored")]
     Closed,
     /// The compressor failed. The record was not sent.
     #[error("the batch could not be compressed: {0}")]
@@ -67,11 +78,23 @@ pub enum SendError {
 }
 
 impl SendError {
-    /// Returns the broker's error code, where a broker responded with one.
+    /// Whether the record may be stored despite this error. Sending it again can then store it twice, except with
+    /// [`Producer::send_once`](crate::Producer::send_once).
+    pub fn is_outcome_unknown(&self) -> bool {
+        match self {
+            SendError::DeliveryTimeout { is_outcome_unknown, .. } => *is_outcome_unknown,
+            SendError::OutcomeUnknown { .. } => true,
+            SendError::Broker(error) => error.code().is_some_and(ErrorCode::is_outcome_unknown),
+            _ => false,
+        }
+    }
+
+    /// Returns the error code, if there is one. An error with an unknown outcome never has the code of a rejection.
     pub fn code(&self) -> Option<ErrorCode> {
         match self {
             SendError::RecordTooLarge { .. } => Some(ErrorCode::RecordTooLarge),
             SendError::UnknownPartition { .. } => Some(ErrorCode::UnknownPartition),
+            SendError::DeliveryTimeout { is_outcome_unknown: true, .. } => Some(ErrorCode::TimedOut),
             SendError::DeliveryTimeout { cause: Some(cause), .. } => cause.code(),
             SendError::Broker(error) => error.code(),
             _ => None,
@@ -82,6 +105,7 @@ impl SendError {
     pub fn is_retriable(&self) -> bool {
         match self {
             SendError::BufferFull { .. } | SendError::DeliveryTimeout { .. } => true,
+            SendError::OutcomeUnknown { cause } => cause.is_retriable(),
             SendError::Broker(error) => error.is_retriable(),
             _ => false,
         }
@@ -95,14 +119,64 @@ impl SendError {
             SendError::UnknownPartition { .. } => ErrorCode::UnknownPartition.advice().into(),
             SendError::BufferFull { .. } => "Send more slowly, or give the producer more memory.".into(),
             SendError::DeliveryTimeout { cause: Some(cause), .. } => cause.advice(),
-            SendError::DeliveryTimeout { cause: None, .. } => {
-                "Check the broker; the record may or may not have been appended.".into()
-            }
+            SendError::DeliveryTimeout { cause: None, .. } => "Check the broker and the network.".into(),
+            SendError::OutcomeUnknown { cause } => cause.advice(),
             SendError::Closed => "Await flush or close before the producer is dropped.".into(),
             SendError::Compression(_) => "Send with another compression.".into(),
             SendError::Broker(error) => error.advice(),
         }
     }
+
+    /// Returns the timeout of a record that no broker has.
+    pub(super) fn timed_out(after: Duration, cause: Option<Error>) -> SendError {
+        SendError::DeliveryTimeout { after, cause: cause.map(Box::new), is_outcome_unknown: false }
+    }
+
+    /// Returns this error for a record that a broker may have.
+    pub(super) fn with_unknown_outcome(self) -> SendError {
+        match self {
+            SendError::DeliveryTimeout { after, cause, .. } => {
+                SendError::DeliveryTimeout { after, cause, is_outcome_unknown: true }
+            }
+            error if error.is_outcome_unknown() => error,
+            error => SendError::OutcomeUnknown { cause: Box::new(error) },
+        }
+    }
+
+    /// Whether a flush reports this error in place of an earlier one, so that a rejection does not hide an unknown outcome.
+    pub(super) fn outranks(&self, earlier: &SendError) -> bool {
+        self.is_outcome_unknown() && !earlier.is_outcome_unknown()
+    }
+
+    /// Returns the text without its statement about the outcome.
+    pub(super) fn describe_cause(&self) -> String {
+        match self {
+            SendError::DeliveryTimeout { after, cause, .. } => describe_timeout(*after, cause.as_deref()),
+            SendError::OutcomeUnknown { cause } => cause.describe_cause(),
+            SendError::Closed => "the producer was closed".into(),
+            other => other.to_string(),
+        }
+    }
+}
+
+/// Whether this response to a batch proves that the attempt was not appended.
+///
+/// A leader that stops, or whose log fails or is removed, also sends its error for batches that are appended and not yet committed.
+pub(super) fn proves_not_appended(code: ErrorCode) -> bool {
+    use ErrorCode::{CorruptLog, DiskFull, Internal, ShuttingDown, UnknownPartition, UnknownTopic};
+    !code.is_outcome_unknown()
+        && !matches!(code, ShuttingDown | DiskFull | CorruptLog | Internal | UnknownTopic | UnknownPartition)
+}
+
+fn describe_timeout(after: Duration, cause: Option<&Error>) -> String {
+    match cause {
+        Some(cause) => format!("not acknowledged within {after:?}: {cause}"),
+        None => format!("not acknowledged within {after:?}"),
+    }
+}
+
+fn describe_outcome(is_unknown: bool) -> &'static str {
+    if is_unknown { "the outcome is unknown: the record may be stored" } else { "the record was not stored" }
 }
 
 fn describe_full(after: Duration) -> String {
@@ -125,10 +199,13 @@ impl From<EncodeError> for SendError {
 }
 
 impl From<SendError> for Error {
-    /// For callers with a single error type. Broker and connection errors are passed through.
+    /// For callers with a single error type. Broker and connection errors are passed through, unless that would hide an unknown outcome.
     fn from(error: SendError) -> Error {
         match error {
             SendError::Broker(error) => error,
+            unknown if unknown.is_outcome_unknown() => {
+                Error::broker(ErrorCode::TimedOut, unknown.to_string())
+            }
             SendError::DeliveryTimeout { cause: Some(cause), .. } => *cause,
             other => Error::InvalidRequest(other.to_string()),
         }

@@ -107,7 +107,9 @@ impl Failures {
         let possible_parents = ExistingCallers::now();
         let state = &mut *lock(&self.state);
         let count = self.count.fetch_add(1, Ordering::AcqRel) + 1;
-        state.first_unreported.get_or_insert_with(|| Arc::clone(&error));
+        if state.first_unreported.as_ref().is_none_or(|first| error.outranks(first)) {
+            state.first_unreported = Some(Arc::clone(&error));
+        }
 
         let failure = UnseenFailure { error: Arc::clone(&error), count, possible_parents };
         for caller in callers.iter() {
@@ -181,7 +183,9 @@ impl FailureState {
         let mut error = Arc::clone(&failure.error);
         if let Some(known) = self.by_caller.remove(&caller).filter(|known| !known.is_reported) {
             self.unseen.remove(&known.insertion);
-            error = known.error;
+            if !error.outranks(&known.error) {
+                error = known.error;
+            }
         }
         if self.by_caller.len() >= CALLERS_MAX {
             self.forget_older_callers();

@@ -10,6 +10,7 @@ mod accumulator;
 mod admission;
 mod caller;
 mod conditional;
+mod deadline;
 mod deleted;
 mod delivery;
 mod error;
@@ -243,11 +244,11 @@ impl ProducerBuilder {
 ///
 /// Records of one partition are appended in the order enqueued. Retriable errors are retried until the
 /// delivery timeout, across leader changes, without duplicates ([`ProducerBuilder::idempotent`]). A record
-/// that timed out was appended once or not at all.
+/// that failed was appended once or not at all: see [`SendError::is_outcome_unknown`].
 /// Later batches of its partition fail too if the producer cannot find out whether they were appended, because sending them again
 /// could create duplicates.
 ///
-/// Dropping the last clone fails unacknowledged records with [`SendError::Closed`], logs a warning, and counts them in
+/// Dropping the last clone fails unacknowledged records, logs a warning, and counts them in
 /// [`Client::discarded_records`]. Await [`Producer::flush`] or [`Producer::close`] first.
 #[derive(Debug)]
 pub struct Producer {
@@ -350,16 +351,7 @@ impl Producer {
     ///
     /// Only a topic's lookup can make it wait, as for the topic's first record: for one attempt of at most a second, and not at
     /// all while [`Client::health`] reaches no broker. In an outage, records for known topics are accepted until the memory is full.
-    ///
-    /// ```no_run
-    /// # async fn status(producer: quire_client::Producer, record: quire_client::Record) -> u16 {
-    /// match producer.try_enqueue("orders", record).await {
-    ///     Ok(delivery) => if delivery.await.is_ok() { 201 } else { 500 },
-    ///     Err(error) if error.is_retriable() => 503,
-    ///     Err(_) => 500,
-    /// }
-    /// # }
-    /// ```
+    /// Their deliveries then wait for the delivery timeout. To answer a caller in time, use [`Producer::send_within`].
     ///
     /// # Errors
     /// [`SendError::BufferFull`], the lookup's error, or as [`Producer::enqueue`]. The record was not sent.

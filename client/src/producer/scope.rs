@@ -78,7 +78,7 @@ impl ProducerScope {
     /// Cancel-safe: the next call waits for the same records.
     ///
     /// # Errors
-    /// If one of the records has failed. The others may have been delivered.
+    /// If one of the records has failed. The others may have been delivered. If any outcome is unknown, the error says so.
     pub async fn flush(&mut self) -> Result<(), SendError> {
         if !self.producer.shared.options.linger.is_zero() {
             self.producer.shared.seal_all();
@@ -103,7 +103,11 @@ impl ProducerScope {
     fn remove_finished_batches(&mut self) {
         self.batches.retain(|_, batch| {
             let Some(result) = batch.result() else { return true };
-            self.failure = self.failure.take().or(result.err());
+            if let Err(error) = result
+                && self.failure.as_ref().is_none_or(|earlier| error.outranks(earlier))
+            {
+                self.failure = Some(error);
+            }
             false
         });
         self.prune_at = PRUNED_BATCHES_MIN.max(2 * self.batches.len());

@@ -254,7 +254,7 @@ impl ConditionalSend {
         }
 
         if timeout_at(deadline, self.wait_for_enqueued(partition)).await.is_err() {
-            return Err(SendError::DeliveryTimeout { after: timeout, cause: None }.into());
+            return Err(SendError::timed_out(timeout, None).into());
         }
 
         self.check_placement(&topic, partition, own_hash).await?;
@@ -294,11 +294,9 @@ impl ConditionalSend {
         let (after, deadline) = (options.delivery_timeout, self.called_at + options.delivery_timeout);
         let check = Box::pin(placement.check(deadline.saturating_duration_since(Instant::now())));
         match timeout_at(deadline, check).await {
-            Ok(Err(cause)) if cause.is_retriable() => {
-                Err(SendError::DeliveryTimeout { after, cause: Some(Box::new(cause)) })
-            }
+            Ok(Err(cause)) if cause.is_retriable() => Err(SendError::timed_out(after, Some(cause))),
             Ok(checked) => Ok(checked?),
-            Err(_) => Err(SendError::DeliveryTimeout { after, cause: None }),
+            Err(_) => Err(SendError::timed_out(after, None)),
         }
     }
 

@@ -168,6 +168,7 @@ impl SimulatedPipeline {
             records: 1,
             numbered: None,
             times_sent: 0,
+            is_in_doubt: false,
             earlier_topics: Vec::new(),
         }
     }

@@ -299,10 +299,10 @@ impl Worker {
                 }
                 self.handle(Input::ReleaseRequested, io);
             }
-            Event::Lost(error) => self.fail_stream(error, io),
+            Event::Lost(error) => self.fail_stream(Input::Lost, error, io),
             Event::LeaderChanged => {
                 let message = "the partition has another leader now";
-                self.fail_stream(Error::broker(ErrorCode::NotLeader, message), io);
+                self.fail_stream(Input::Lost, Error::broker(ErrorCode::NotLeader, message), io);
             }
         }
     }
@@ -375,6 +375,7 @@ impl Worker {
                         records,
                         numbered: None,
                         times_sent: 0,
+                        is_in_doubt: false,
                         earlier_topics: Vec::new(),
                     };
                     self.handle(Input::Batch(batch), io);
@@ -403,26 +404,26 @@ impl Worker {
                     }
                 }
                 Ok(Some(Answer::Failure(failure))) => {
-                    self.fail_stream(answers::failure_to_error(failure), io);
+                    self.fail_stream(Input::Failed, answers::failure_to_error(failure), io);
                 }
                 Ok(Some(_)) => {
                     let error = stream.connection.protocol_error("it sent an unexpected message");
-                    self.fail_stream(error, io);
+                    self.fail_stream(Input::Lost, error, io);
                 }
                 Err(error) => {
                     let error = stream.connection.protocol_error(error);
-                    self.fail_stream(error, io);
+                    self.fail_stream(Input::Lost, error, io);
                 }
             }
         }
     }
 
-    fn fail_stream(&mut self, error: Error, io: &mut WorkerIo) {
+    fn fail_stream(&mut self, input: fn(Error) -> Input, error: Error, io: &mut WorkerIo) {
         tracing::debug!(topic = %self.topic, partition = %self.partition, %error, "produce stream failed");
         self.report_outdated_topic(&error);
         io.metadata_state = MetadataState::Stale;
         self.adopt_holds(io);
-        self.handle(Input::Failed(error), io);
+        self.handle(input(error), io);
     }
 
     /// Asks for a lookup if the topic's size limit may have been lowered, or it may have been created again with fewer partitions.
@@ -533,7 +534,10 @@ impl Worker {
     /// The program may have dropped the records' deliveries, and may never flush.
     fn warn_of_failure(&self, records: u64, error: &SendError) {
         // A dropped producer has its own warning, and a transaction's commit reports its failures.
-        if *error == SendError::Closed || self.transactional.is_some() {
+        if *error == SendError::Closed
+            || *error == SendError::Closed.with_unknown_outcome()
+            || self.transactional.is_some()
+        {
             return;
         }
         if let Some(suppressed) = self.client.warnings().failed_records.allow(Instant::now()) {
@@ -577,7 +581,7 @@ impl Drop for Worker {
     fn drop(&mut self) {
         if std::thread::panicking() {
             // A batch that was being processed is in no queue, and must not look delivered to a flush.
-            self.delivered.failures.on_failed(&SendError::Closed, &Callers::default());
+            self.delivered.failures.on_failed(&SendError::Closed.with_unknown_outcome(), &Callers::default());
         }
         let mut actions = Vec::new();
         self.pipeline.abort(&SendError::Closed, &mut actions);

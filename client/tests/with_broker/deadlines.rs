@@ -189,3 +189,31 @@ async fn concurrent_calls_keep_their_order() -> Result<()> {
     }
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_send_with_its_own_deadline_says_whether_the_record_may_be_stored() -> Result<()> {
+    let mut broker = TestBroker::with_topic("t", 1).await;
+    let producer = broker.client().producer().delivery_timeout(Duration::MAX).build();
+    producer.send_within("t", record("before"), TIMEOUT).await?;
+    broker.stop().await;
+
+    // The first calls enqueue their records. Later calls know of the outage.
+    let (short, mut unknown) = (Duration::from_millis(200), 0);
+    let calling = async {
+        loop {
+            let error = producer.send_within("t", record("during"), short).await.expect_err("no broker");
+            assert!(error.is_retriable(), "{error}");
+            assert_eq!(error.to_string().contains("may be stored"), error.is_outcome_unknown(), "{error}");
+            if !error.is_outcome_unknown() {
+                break;
+            }
+            unknown += 1;
+        }
+    };
+    timeout(TIMEOUT, calling).await?;
+
+    broker.restart().await;
+    let after = producer.send_within("t", record("after"), TIMEOUT).await?;
+    assert_eq!(after.offset.0, 1 + unknown, "a record that was reported as not stored is never sent");
+    Ok(())
+}

@@ -229,7 +229,12 @@ impl From<SendError> for Failure {
     fn from(error: SendError) -> Failure {
         let what = append_error_code(error.to_string(), error.code());
         let hints = advice_to_hints(&error.advice());
-        Failure::Error { exit: exit_code_for(&error.into()), what, hints }
+        let exit = match error {
+            SendError::DeliveryTimeout { cause: Some(cause), .. } => exit_code_for(&cause),
+            SendError::OutcomeUnknown { cause, .. } => exit_code_for(&Error::from(*cause)),
+            other => exit_code_for(&other.into()),
+        };
+        Failure::Error { exit, what, hints }
     }
 }
 

@@ -6,6 +6,7 @@
 
 mod conditional;
 mod dump;
+mod doubling;
 mod encoding;
 mod given;
 mod placement;
@@ -47,6 +48,7 @@ use crate::record_input::{CsvArgs, CsvInput, InputError, InputRecord, LineFormat
 
 use conditional::ConditionArgs;
 use dump::DumpGuard;
+use doubling::Doubling;
 use encoding::RecordEncoder;
 use given::RecordDefaults;
 use placement::KeyPlacement;
@@ -531,7 +533,10 @@ impl<'a> ProduceRun<'a> {
     fn collect_completed(&mut self) {
         for (line, mut delivery) in std::mem::take(&mut self.outstanding) {
             match (&mut delivery).now_or_never() {
-                Some(arrived) => self.on_delivery(line, arrived),
+                Some(arrived) => {
+                    self.account.resume.doubling.is_past_resume_line |= !self.outstanding.is_empty();
+                    self.on_delivery(line, arrived);
+                }
                 None => self.outstanding.push_back((line, delivery)),
             }
         }
@@ -546,7 +551,8 @@ impl<'a> ProduceRun<'a> {
         let oldest = self.outstanding.front().map(|(line, _)| *line);
         let line = oldest.into_iter().chain(self.account.resume.failed_line).min().unwrap_or(self.next_line);
         let resume = self.args.file.is_some().then(|| format!("; resume with --from-line {line}"));
-        format!("interrupted{unknown}{}", resume.unwrap_or_default())
+        let warnings = self.account.resume.doubling.warnings().map(|warning| format!("; {warning}"));
+        format!("interrupted{unknown}{}{}", resume.unwrap_or_default(), warnings.collect::<String>())
     }
 
     /// Waits until every in-flight record is acknowledged or has failed. Cancel safe.
@@ -650,8 +656,7 @@ struct PartitionSummary {
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 struct ResumePoint {
     acknowledged: u64,
-    /// Records acknowledged after an earlier line had failed.
-    acknowledged_after_failure: u64,
+    doubling: Doubling,
     failed_line: Option<u64>,
 }
 
@@ -659,7 +664,7 @@ impl Summary {
     fn record_ack(&mut self, metadata: &RecordMetadata) {
         self.records += 1;
         self.resume.acknowledged += 1;
-        self.resume.acknowledged_after_failure += u64::from(self.resume.failed_line.is_some());
+        self.resume.doubling.on_ack();
         let offset = metadata.offset.0;
         let partition = self.partitions.entry(metadata.partition.0).or_insert_with(|| PartitionSummary {
             topic: metadata.topic.to_string(),
@@ -677,6 +682,7 @@ impl Summary {
 
     /// Records the first failure only: later ones are past the resume line.
     fn record_failure(&mut self, failed: DeliveryFailure) {
+        self.resume.doubling.on_failure(failed.error.is_outcome_unknown());
         if self.resume.failed_line.is_none() {
             self.resume.failed_line = Some(failed.line);
             self.failed = Some(failed);
@@ -752,19 +758,15 @@ impl ResumePoint {
             StopReason::UnknownPartition { line, failure } => (line, failure),
             StopReason::Interrupted => return Failure::failed("interrupted"),
         };
-        if line == 1 && self.acknowledged == 0 && skipping.is_empty() {
-            return failure;
-        }
-        let acknowledged = counted(self.acknowledged - self.acknowledged_after_failure, "record");
-        let failure = failure
-            .hint(format!("{acknowledged} before it acknowledged; resume with --from-line {line}{skipping}"));
-        match self.acknowledged_after_failure {
-            0 => failure,
-            after => failure.hint(format!(
-                "{} after it acknowledged too: resuming writes them twice",
-                counted(after, "record")
-            )),
-        }
+        let failure = if line == 1 && self.acknowledged == 0 && skipping.is_empty() {
+            failure
+        } else {
+            let acknowledged = counted(self.acknowledged - self.doubling.acknowledged, "record");
+            failure.hint(format!(
+                "{acknowledged} before it acknowledged; resume with --from-line {line}{skipping}"
+            ))
+        };
+        self.doubling.warnings().fold(failure, Failure::hint)
     }
 }
 

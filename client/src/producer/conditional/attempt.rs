@@ -61,7 +61,7 @@ impl ConditionalBatch<'_> {
         let lease =
             appends.lease(self.topic.partition(self.partition), self.client.brokers().config().backoff);
         let lease = timeout(self.timeout.saturating_sub(self.started.elapsed()), lease).await;
-        let mut lease = lease.map_err(|_| SendError::DeliveryTimeout { after: self.timeout, cause: None })?;
+        let mut lease = lease.map_err(|_| SendError::timed_out(self.timeout, None))?;
         let append =
             Input::Append { batch: self.bytes.clone(), records: self.records, timeout: self.timeout };
         let mut action = lease.producer.handle(Duration::ZERO, append);

@@ -21,7 +21,7 @@ pub enum SendIfError {
     },
     /// An attempt got no definite response, so the records were appended together or not at all. A repeated call can conflict
     /// with them: look for them in the key's history first.
-    #[error("whether the records were appended is unknown: {cause}")]
+    #[error("whether the records were appended is unknown: {}", cause.describe_cause())]
     #[non_exhaustive]
     OutcomeUnknown {
         /// The error that ended the retries.

@@ -21,7 +21,7 @@ use quire_protocol::stream::{Ack, Opened};
 use quire_protocol::{ErrorCode, LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequence, limits};
 
 use crate::error::Error;
-use crate::producer::error::SendError;
+use crate::producer::error::{SendError, proves_not_appended};
 use crate::retry::{Backoff, Jitter};
 
 use super::SendIfError;
@@ -217,8 +217,7 @@ impl ConditionalProducer {
         let append = self.append.as_mut()?;
         if now >= append.expires_at {
             append.doubt_written();
-            let cause = append.last_failure.take().map(Box::new);
-            let timed_out = SendError::DeliveryTimeout { after: append.timeout, cause };
+            let timed_out = SendError::timed_out(append.timeout, append.last_failure.take());
             return self.fail(timed_out.into());
         }
         append.paused_until.take_if(|until| *until <= now)?;
@@ -241,6 +240,9 @@ impl ConditionalProducer {
         }
         self.bump_epoch();
         Some(Action::Done(Err(match error {
+            SendIfError::Send(cause @ SendError::DeliveryTimeout { .. }) => {
+                SendIfError::OutcomeUnknown { cause: cause.with_unknown_outcome() }
+            }
             SendIfError::Send(cause) => SendIfError::OutcomeUnknown { cause },
             conflict => conflict,
         })))
@@ -264,14 +266,6 @@ impl Append {
         let Some(written) = self.written.take() else { return };
         self.in_doubt.get_or_insert(written).leader_epoch = written.leader_epoch;
     }
-}
-
-/// A leader that stops, or whose log fails or is removed, also sends its error for batches that are appended and not yet committed.
-fn proves_not_appended(code: ErrorCode) -> bool {
-    use ErrorCode::{CorruptLog, DiskFull, Internal, ShuttingDown};
-    !code.is_outcome_unknown()
-        && !matches!(code, ShuttingDown | DiskFull | CorruptLog | Internal)
-        && !is_replica_gone(code)
 }
 
 fn is_replica_gone(code: ErrorCode) -> bool {

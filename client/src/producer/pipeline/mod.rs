@@ -26,6 +26,7 @@ use crate::retry::Retry;
 
 use super::SendError;
 use super::delivery::{BatchOutcome, Completer, placeholder_ack};
+use super::error::proves_not_appended;
 use super::sequences::{EarlierTopic, ProducerClaim, ProducerSequence, SequenceRange};
 
 /// A partial batch is sent only while fewer are in flight: one being synced, one waiting for the next sync.
@@ -51,6 +52,8 @@ pub(super) struct ReadyBatch {
     pub numbered: Option<SequenceRange>,
     /// On how many streams the batch was written.
     pub times_sent: u32,
+    /// Whether an attempt ended without a definite response, so that a broker may have the batch.
+    pub is_in_doubt: bool,
     /// The topics of this name that may have stored the batch, under earlier sequence numbers.
     pub earlier_topics: Vec<TopicId>,
 }
@@ -78,6 +81,8 @@ pub(super) enum Input {
     Acked(Ack),
     /// The broker ended the stream with an error, or it was lost.
     Failed(Error),
+    /// As `Failed`, but the error is no response to a batch, whatever its code.
+    Lost(Error),
     /// Another partition needs a stream: release this one once nothing is in flight.
     ReleaseRequested,
     /// The transaction is aborted: fail all batches.
@@ -265,8 +270,7 @@ impl Pipeline {
     }
 
     pub(super) fn timeout_error(&self) -> SendError {
-        let cause = self.last_failure.clone().map(Box::new);
-        SendError::DeliveryTimeout { after: self.policy.timeout, cause }
+        SendError::timed_out(self.policy.timeout, self.last_failure.clone())
     }
 
     pub(super) fn handle(&mut self, now: Instant, input: Input, actions: &mut Vec<Action>) {
@@ -319,6 +323,10 @@ impl Pipeline {
             Input::Written => {}
             Input::Acked(ack) => self.on_ack(now, ack, actions),
             Input::Failed(error) => self.on_failure(now, error, actions),
+            Input::Lost(error) => {
+                self.doubt_in_flight();
+                self.on_failure(now, error, actions);
+            }
             Input::Discard => self.discard(actions),
             Input::Tick => self.tick(now, actions),
         }
@@ -327,6 +335,7 @@ impl Pipeline {
     /// Fails every batch with this error, when the producer closes.
     pub(super) fn abort(&mut self, error: &SendError, actions: &mut Vec<Action>) {
         self.stream = StreamState::Closed;
+        self.doubt_in_flight();
         self.requeue_in_flight();
         self.fail_all(error, actions);
     }
@@ -421,6 +430,9 @@ impl Pipeline {
     }
 
     fn on_failure(&mut self, now: Instant, error: Error, actions: &mut Vec<Action>) {
+        if !error.code().is_some_and(proves_not_appended) {
+            self.doubt_in_flight();
+        }
         let concerns_one_batch = !error.is_retriable() && !is_stale_topic_error(&error);
         if concerns_one_batch && self.is_transactional {
             return self.on_rejected(now, error, actions);
@@ -431,7 +443,7 @@ impl Pipeline {
         }
         if concerns_one_batch && let Some(batch) = self.in_flight.pop_front() {
             // The later batches were not appended, and are retried.
-            actions.push(complete_action(batch, Err(error.into())));
+            actions.push(fail_action(batch, error.into()));
             self.requeue_in_flight();
             self.on_abandoned();
             return self.reopen_stream(actions);
@@ -465,7 +477,7 @@ impl Pipeline {
         }
         // Reports the loss by failing the oldest batch, which was certainly not appended.
         if is_refused && let Some(batch) = self.unsent.pop_front() {
-            actions.push(complete_action(batch, Err(error.clone().into())));
+            actions.push(fail_action(batch, error.clone().into()));
         }
         true
     }
@@ -551,6 +563,7 @@ impl Pipeline {
         let is_over = |batch: &ReadyBatch| batch.created_at + timeout <= now;
         if self.in_flight.front().is_some_and(is_over) {
             actions.push(Action::Abandon);
+            self.doubt_in_flight();
             self.requeue_in_flight();
             self.back_off(now);
         }
@@ -559,7 +572,7 @@ impl Pipeline {
         while self.unsent.front().is_some_and(is_over)
             && let Some(batch) = self.unsent.pop_front()
         {
-            actions.push(complete_action(batch, Err(error.clone())));
+            actions.push(fail_action(batch, error.clone()));
             self.on_abandoned();
         }
 
@@ -568,6 +581,10 @@ impl Pipeline {
             actions.push(Action::Abandon);
             self.stream = StreamState::Closed;
         }
+    }
+
+    fn doubt_in_flight(&mut self) {
+        self.in_flight.iter_mut().for_each(|batch| batch.is_in_doubt = true);
     }
 
     /// Moves in-flight batches to the front of the send queue.
@@ -579,7 +596,16 @@ impl Pipeline {
 
     fn fail_all(&mut self, error: &SendError, actions: &mut Vec<Action>) {
         let has_any = !self.unsent.is_empty();
-        actions.extend(self.unsent.drain(..).map(|batch| complete_action(batch, Err(error.clone()))));
+        // No consumer reads the records of an aborted transaction or of a deleted topic, so earlier attempts do not matter.
+        let is_final = self.is_transactional || error.code() == Some(ErrorCode::UnknownTopic);
+        for batch in self.unsent.drain(..) {
+            let error = error.clone();
+            actions.push(if is_final {
+                complete_action(batch, Err(error))
+            } else {
+                fail_action(batch, error)
+            });
+        }
         if has_any {
             self.on_abandoned();
         }
@@ -609,6 +635,12 @@ fn unknown_outcome_error(code: ErrorCode, refusal: &Error) -> Error {
 /// Whether the topic may have been deleted or re-created; a metadata refresh decides.
 fn is_stale_topic_error(error: &Error) -> bool {
     matches!(error.code(), Some(ErrorCode::UnknownTopic | ErrorCode::UnknownPartition))
+}
+
+/// Fails a batch. The error of its last attempt says nothing about the earlier ones.
+fn fail_action(batch: ReadyBatch, error: SendError) -> Action {
+    let error = if batch.is_in_doubt { error.with_unknown_outcome() } else { error };
+    complete_action(batch, Err(error))
 }
 
 fn complete_action(batch: ReadyBatch, outcome: BatchOutcome) -> Action {

@@ -51,6 +51,7 @@ impl PipelineFixture {
             records: 1,
             numbered: None,
             times_sent: 0,
+            is_in_doubt: false,
             earlier_topics: Vec::new(),
         })
     }
@@ -70,6 +71,9 @@ impl PipelineFixture {
         self.step(Input::Tick)
     }
 }
+
+const TIMED_OUT_IN_FLIGHT: &str =
+    "failed: not acknowledged within 30s; the outcome is unknown: the record may be stored";
 
 fn format_action(action: &Action) -> String {
     match action {
@@ -167,7 +171,7 @@ fn first_batch_abandoned() -> PipelineFixture {
     }
     script.pipeline.in_flight[1].created_at += Duration::from_secs(10);
     script.pipeline.unsent[0].created_at += Duration::from_secs(10);
-    assert_eq!(script.wait_for_deadline(), ["abandon", "failed: not acknowledged within 30s"]);
+    assert_eq!(script.wait_for_deadline(), ["abandon", TIMED_OUT_IN_FLIGHT]);
     script.wait_for_deadline();
     assert_eq!(written_sequences(&mut script, opened_input(2)), ["7.0:2", "7.0:5"], "as before");
     script
@@ -466,7 +470,7 @@ fn expired_batch_resets_the_stream_and_others_are_resent() {
     script.now += Duration::from_secs(10);
     script.send("b");
     let failed = script.wait_for_deadline();
-    assert_eq!(failed, ["abandon", "failed: not acknowledged within 30s"], "nothing of it leaves any more");
+    assert_eq!(failed, ["abandon", TIMED_OUT_IN_FLIGHT], "nothing of it leaves any more");
     assert_eq!(script.wait_for_deadline(), ["open"]);
     assert_eq!(script.step(opened_input(8)), ["write b"]);
     assert_eq!(script.step(ack_input(5)), ["acked at 5"]);
@@ -480,8 +484,44 @@ fn delivery_timeout_starts_again_at_the_end_of_a_hold() {
     script.pipeline.hold_until(held_until);
     script.now = held_until;
     assert_eq!(script.step(Input::Tick), [""; 0]);
-    assert_eq!(script.wait_for_deadline(), ["abandon", "failed: not acknowledged within 30s"]);
+    assert_eq!(script.wait_for_deadline(), ["abandon", TIMED_OUT_IN_FLIGHT]);
     assert_eq!(script.now, held_until + DELIVERY_TIMEOUT);
+}
+
+#[test]
+fn outcome_is_unknown_exactly_if_an_attempt_got_no_definite_response() {
+    let not_leader = || broker_error(ErrorCode::NotLeader);
+    let refused = || broker_error(ErrorCode::NotAuthorized);
+    for ends_by_timeout in [true, false] {
+        for (first_attempt, is_unknown) in [
+            (Input::Failed(not_leader()), false),
+            (Input::Lost(not_leader()), true),
+            (Input::Failed(connection_lost_error()), true),
+            (Input::Failed(broker_error(ErrorCode::ShuttingDown)), true),
+        ] {
+            let mut script = PipelineFixture::with_open_stream(Acks::All, 8);
+            script.send("a");
+            script.step(first_attempt);
+            script.wait_for_deadline();
+            script.step(opened_input(8));
+
+            let mut actions = Vec::new();
+            if ends_by_timeout {
+                script.step(Input::Failed(not_leader()));
+                script.pipeline.handle(script.now + DELIVERY_TIMEOUT, Input::Tick, &mut actions);
+            } else {
+                script.pipeline.handle(script.now, Input::Failed(refused()), &mut actions);
+            }
+            let error = actions.iter().find_map(|action| match action {
+                Action::Complete { outcome, .. } => outcome.clone().err(),
+                _ => None,
+            });
+            let error = error.expect("the batch has failed");
+            assert_eq!(error.is_outcome_unknown(), is_unknown, "{error}");
+            assert_eq!(error.to_string().contains("may be stored"), is_unknown, "{error}");
+            assert_eq!(error.code().is_some_and(|code| !code.is_outcome_unknown()), !is_unknown, "{error}");
+        }
+    }
 }
 
 #[test]
@@ -491,7 +531,12 @@ fn timeout_reports_the_last_error() {
     script.step(Input::Refused(connection_lost_error()));
     script.now += DELIVERY_TIMEOUT;
     let failed = script.step(Input::Tick);
-    assert_eq!(failed, ["failed: not acknowledged within 30s: the connection to a:1 was lost: gone"]);
+    assert_eq!(
+        failed,
+        [
+            "failed: not acknowledged within 30s: the connection to a:1 was lost: gone; the record was not stored"
+        ]
+    );
 }
 
 #[test]
