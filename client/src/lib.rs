@@ -244,8 +244,8 @@ pub use position::{InvalidPosition, Position};
 #[doc(hidden)]
 pub use producer::simulated as simulation;
 pub use producer::{
-    Condition, Delivery, Obstacle, PartitionFunction, Partitioner, Producer, ProducerBuilder, ProducerScope,
-    ProducerStats, RecordMetadata, SendError, SendIfError,
+    Condition, Delivery, Obstacle, OnceDelivery, PartitionFunction, Partitioner, Producer, ProducerBuilder,
+    ProducerScope, ProducerStats, RecordMetadata, SendError, SendIfError, SentOnce,
 };
 pub use profile::{PROFILE_VARIABLE, Profile};
 #[doc(hidden)]

@@ -7,6 +7,9 @@ use bytes::Bytes;
 
 use crate::Offset;
 
+/// The header that carries a record's id. The key index holds it beside the key.
+pub const ID_HEADER: &str = "quire.id";
+
 /// The state that a partition must have for a batch to be appended.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum AppendCondition {
@@ -19,6 +22,10 @@ pub enum AppendCondition {
         /// The offset of the key's last record; `None` if the key must have no record.
         offset: Option<Offset>,
     },
+    /// No record has the id of any record of the batch. Each of those has an [`ID_HEADER`] of its own. The topic needs a key index.
+    ///
+    /// If the condition does not hold, each record of the batch gets a [`Conflict`], with the offset of the first record that has its id.
+    NewIds,
 }
 
 /// One attempt to append a batch under a condition.

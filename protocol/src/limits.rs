@@ -177,6 +177,8 @@ pub const KEY_READS_MAX: usize = 16;
 pub const KEY_READS_PER_CONNECTION: usize = 4;
 /// Longest key that can be read, or named in the condition of an append (bytes).
 pub const LOOKUP_KEY_BYTES_MAX: usize = 4096;
+/// Most records in a batch whose condition is that their ids are new. Other appends to the partition pause while they are looked up.
+pub const NEW_IDS_RECORDS_MAX: usize = 1024;
 /// Most bytes of records in one response to a read of a key. A larger record is read from a consume stream.
 pub const KEY_PAGE_BYTES_MAX: usize = 256 * 1024;
 /// Most bytes read to find the Nth last record of a log with transactions. Further back, each offset is assumed to hold one record.

@@ -274,6 +274,7 @@ pub struct ConditionHeader {
 enum Expected {
     End(Offset),
     Key { offset: Option<Offset>, key_len: usize },
+    NewIds,
 }
 
 impl ConditionHeader {
@@ -288,6 +289,7 @@ impl ConditionHeader {
         let (kind, expected, key) = match &attempt.condition {
             AppendCondition::EndOffset(offset) => (0, Some(*offset), &[][..]),
             AppendCondition::KeyOffset { key, offset } => (1, *offset, &key[..]),
+            AppendCondition::NewIds => (2, None, &[][..]),
         };
         assert!(header.producer.is_some() && key.len() <= limits::LOOKUP_KEY_BYTES_MAX);
         let mut out = vec![StreamKind::Produce as u8, PRODUCE_VERSION_CONDITIONAL];
@@ -317,6 +319,7 @@ impl ConditionHeader {
                 return Err(StreamError::TooLong { what: "key", length: key_len, limit });
             }
             (1, ..) => Expected::Key { offset, key_len },
+            (2, None, 0) => Expected::NewIds,
             _ => return Err(StreamError::Field("condition")),
         };
         Ok(ConditionHeader { expected, first_attempt_at, partition_count })
@@ -325,7 +328,7 @@ impl ConditionHeader {
     /// Returns the length of the key that follows.
     pub fn key_len(&self) -> usize {
         match self.expected {
-            Expected::End(_) => 0,
+            Expected::End(_) | Expected::NewIds => 0,
             Expected::Key { key_len, .. } => key_len,
         }
     }
@@ -335,6 +338,7 @@ impl ConditionHeader {
         let condition = match self.expected {
             Expected::End(end) => AppendCondition::EndOffset(end),
             Expected::Key { offset, .. } => AppendCondition::KeyOffset { key, offset },
+            Expected::NewIds => AppendCondition::NewIds,
         };
         ConditionalAttempt {
             condition,

@@ -9,6 +9,8 @@
 //! batches would have lost. A retry's conflict also promises that no earlier attempt is ever committed, which takes two more rules:
 //! - Every in-sync replica has followed this leader, and so has truncated an attempt that only an earlier leader appended.
 //! - The leader remembers the conflict, and gives it to an attempt that arrives late.
+//!
+//! A batch with new ids needs neither step 2 nor that memory, because the ids themselves recognize every other attempt.
 
 use std::collections::BTreeMap;
 
@@ -84,7 +86,7 @@ impl PendingConflict {
 
 impl ConditionChecker {
     /// Checks a batch that would be appended at the log end. `key_offset` is the result of looking up the condition's key in the
-    /// whole log; a condition on the end offset ignores it. No other batch may be admitted in `producers`.
+    /// whole log, or the highest offset found for the batch's ids. No other batch may be admitted in `producers`.
     pub fn check<E>(
         &mut self,
         producers: &mut ProducerStates,
@@ -103,6 +105,13 @@ impl ConditionChecker {
             Ok(SequenceCheck::Undecided) => unreachable!("no other batch is admitted"),
             Err(error) => return ConditionCheck::Rejected(error),
         }
+        if attempt.condition == AppendCondition::NewIds {
+            return match conflict {
+                Ok(conflict) => conflict.map_or(ConditionCheck::Append, ConditionCheck::Conflict),
+                Err(error) => ConditionCheck::LookupFailed(error),
+            };
+        }
+
         let producer = batch.producer.id;
         if let Some((retry, conflict)) = self.conflicted_retries.get(&producer)
             && retry == batch
@@ -141,13 +150,15 @@ fn find_conflict<E>(
     log: LogBounds,
     key_offset: Result<Option<Offset>, E>,
 ) -> Result<Option<PendingConflict>, E> {
+    let compare_record = |expected: Option<Offset>, found: Option<Offset>| {
+        // Retention may have deleted the record since the lookup.
+        let current = found.filter(|found| *found >= log.start);
+        (expected, current, current.map_or(Offset::ZERO, |found| Offset(found.0 + 1)))
+    };
     let (expected, current, end) = match attempt.condition {
         AppendCondition::EndOffset(offset) => (Some(offset), Some(log.checked_end()), log.checked_end()),
-        AppendCondition::KeyOffset { offset, .. } => {
-            // Retention may have deleted the record since the lookup.
-            let current = key_offset?.filter(|found| *found >= log.start);
-            (offset, current, current.map_or(Offset::ZERO, |found| Offset(found.0 + 1)))
-        }
+        AppendCondition::KeyOffset { offset, .. } => compare_record(offset, key_offset?),
+        AppendCondition::NewIds => compare_record(None, key_offset?),
     };
     let is_retry = attempt.first_attempt_at.is_some();
     Ok((current != expected).then_some(PendingConflict { conflict: Conflict { current }, end, is_retry }))

@@ -35,6 +35,8 @@ pub struct RequestError {
     pub high_watermark: Offset,
     /// The conflict, if the condition of an append does not hold.
     pub conflict: Option<Conflict>,
+    /// The conflict of each record, if the condition was that their ids are new.
+    pub id_conflicts: Option<Box<[Conflict]>>,
     /// The exact cause, if it concerns a transaction.
     pub transaction: Option<TransactionErrorKind>,
 }
@@ -59,6 +61,7 @@ impl RequestError {
             log_start: Offset::ZERO,
             high_watermark: Offset::ZERO,
             conflict: None,
+            id_conflicts: None,
             transaction: None,
         }
     }

@@ -90,8 +90,10 @@ pub(crate) fn open_stream<'a>(
         if to.acks != Acks::All {
             return Err(RequestError::invalid("a conditional append needs acks=all"));
         }
-        if let AppendCondition::KeyOffset { .. } = attempt.condition {
-            keys::check_index_enabled(caller, &partition)?;
+        match attempt.condition {
+            AppendCondition::EndOffset(_) => {}
+            AppendCondition::KeyOffset { .. } => keys::check_index_enabled(caller, &partition)?,
+            AppendCondition::NewIds => super::record_ids::check_topic_keeps_ids(caller, &partition)?,
         }
         keys::check_placement(caller, to.partition, attempt.partition_count)?;
         // A deposed leader would report conflicts with an outdated log.

@@ -190,7 +190,15 @@ fn key_index_run() {
     let name = RunName { start: Offset(1000), end: Offset(1300), serial: 9 };
     let (seed, last_frame) = (HashSeed(*b"0123456789abcdef"), Some((name.end, Chain([0xc5; 32]))));
     let source = crate::key_index::source::SourceSegments { end: Offset(1100), hash: 0x0123_4567_89ab_cdef };
-    let trailer = RunTrailer { name, seed, compaction_generation: 4, entry_count: 3, last_frame, source };
+    let trailer = RunTrailer {
+        name,
+        seed,
+        compaction_generation: 4,
+        entry_count: 3,
+        last_frame,
+        source,
+        has_ids: false,
+    };
     // The hash function is part of the format.
     let mut entries = [("order-1", 1000), ("", 1001), ("order-1", 1299)]
         .map(|(key, offset)| Entry { hash: seed.hash_key(key.as_bytes()), offset: Offset(offset) });
@@ -205,6 +213,12 @@ fn key_index_run() {
     for (position, entry) in (0..).zip(entries) {
         assert_reads_back(reader.entry_at(position), &Some(entry));
     }
+
+    // Version 2 differs only in its version, and in having entries for ids.
+    assert_eq!(seed.hash_id(b"order-1"), !seed.hash_key(b"order-1"));
+    let with_ids = RunTrailer { entry_count: 0, has_ids: true, ..trailer };
+    RunWriter::new(with_ids).finish(&disk, test_dir(), true).expect("room");
+    assert_eq!(Run::load(&disk, test_dir(), name).expect("just written").trailer, with_ids);
 }
 
 fn frame_header(base_offset: Offset, max_timestamp: Timestamp) -> FrameHeader {

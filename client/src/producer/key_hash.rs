@@ -1,6 +1,7 @@
 //! Chooses the hash for a topic's keys. A producer chooses once, before its first keyed record: a later change would reorder keys.
 
 use std::collections::HashMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
@@ -11,6 +12,7 @@ use tokio::time::timeout;
 
 use super::admission::Backpressure;
 use super::{Partitioner, ProducerInner};
+use crate::error::Error;
 use crate::metadata::TopicMetadata;
 
 /// How long a record waits for the brokers' facts. The producer then chooses by its cached metadata.
@@ -27,6 +29,8 @@ pub(super) struct ChosenHashes(Mutex<HashMap<Arc<str>, Arc<ChosenHash>>>);
 pub(super) struct ChosenHash {
     topic: TopicId,
     hash: OnceLock<KeyHash>,
+    /// Whether the topic did not decide the hash, so that another producer may choose differently.
+    is_fallback: AtomicBool,
     /// The lock is fair, so the records that wait for the choice keep their order.
     turn: tokio::sync::Mutex<()>,
 }
@@ -37,7 +41,12 @@ impl ChosenHashes {
         if let Some(known) = all.get(&topic.name).filter(|known| known.topic == topic.id) {
             return Arc::clone(known);
         }
-        let new = Arc::new(ChosenHash { topic: topic.id, hash: OnceLock::new(), turn: Default::default() });
+        let new = Arc::new(ChosenHash {
+            topic: topic.id,
+            hash: OnceLock::new(),
+            is_fallback: AtomicBool::new(false),
+            turn: Default::default(),
+        });
         all.insert(Arc::clone(&topic.name), Arc::clone(&new));
         new
     }
@@ -71,15 +80,46 @@ impl ProducerInner {
         if let Some(hash) = chosen.get(topic) {
             return hash;
         }
-        let hash = Box::pin(self.find_hash(topic, backpressure)).await;
-        *chosen.hash.get_or_init(|| hash)
+        let found = Box::pin(self.find_hash(topic, backpressure)).await;
+        if found.is_none() {
+            tracing::warn!(
+                topic = %topic.name,
+                "the topic's keys do not decide a partitioner, so this producer uses murmur2; if its other producers use another one, \
+                 set the topic's key.partitioner"
+            );
+            chosen.is_fallback.store(true, Ordering::Release);
+        }
+        *chosen.hash.get_or_init(|| found.unwrap_or_default())
     }
 
-    async fn find_hash(&self, topic: &TopicMetadata, backpressure: Backpressure) -> KeyHash {
+    /// As [`ProducerInner::choose_hash`], for a record with an id. Its repeat after a restart must get the same partition, so murmur2
+    /// does not serve as a fallback: the earlier process may have followed a hash that no longer fits every key.
+    pub(super) async fn choose_lasting_hash(&self, topic: &TopicMetadata) -> Result<KeyHash, Error> {
+        let chosen = self.hashes.of(topic);
+        let follows_topic = matches!(self.options.partitioner, Partitioner::KeyHash);
+        if follows_topic && chosen.get(topic).is_none() && topic.partitioner.hash().is_none() {
+            // The brokers may still have to check the topic's older records.
+            let found = Box::pin(self.client.topic_partitioner(&topic.name)).await?;
+            let hash = found.hash().ok_or_else(|| undecided_error(topic))?;
+            let _turn = chosen.turn.lock().await;
+            chosen.hash.get_or_init(|| hash);
+        }
+
+        let hash = self.choose_hash(&chosen, topic, Backpressure::Wait).await;
+        if chosen.is_fallback.load(Ordering::Acquire)
+            && Box::pin(self.client.describe_partitioner(&topic.name)).await?.hash() != Some(hash)
+        {
+            return Err(undecided_error(topic));
+        }
+        chosen.is_fallback.store(false, Ordering::Release);
+        Ok(hash)
+    }
+
+    async fn find_hash(&self, topic: &TopicMetadata, backpressure: Backpressure) -> Option<KeyHash> {
         let named = match self.options.partitioner {
             Partitioner::KeyHash => topic.partitioner.configured_hash(),
             Partitioner::Hash(hash) => Some(hash),
-            Partitioner::RoundRobin | Partitioner::Custom(_) => return KeyHash::default(),
+            Partitioner::RoundRobin | Partitioner::Custom(_) => return Some(KeyHash::default()),
         };
 
         // The cached metadata may be older than another producer's first keys.
@@ -92,13 +132,14 @@ impl ProducerInner {
         }
 
         let found = prepared.as_ref().unwrap_or(&topic.partitioner);
-        named.or(found.hash()).unwrap_or_else(|| {
-            tracing::warn!(
-                topic = %topic.name,
-                "the topic's keys do not decide a partitioner, so this producer uses murmur2; if its other producers use another one, \
-                 set the topic's key.partitioner"
-            );
-            KeyHash::Murmur2
-        })
+        named.or(found.hash())
     }
+}
+
+fn undecided_error(topic: &TopicMetadata) -> Error {
+    Error::InvalidRequest(format!(
+        "the keys of \"{}\" do not decide a partitioner, so a repeat could be stored in another partition; set the topic's \
+         key.partitioner, or build the producer with Partitioner::Hash",
+        topic.name
+    ))
 }

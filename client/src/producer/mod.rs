@@ -25,6 +25,7 @@ mod partitioner;
 mod pipeline;
 mod scope;
 mod send_if;
+mod send_once;
 mod sequences;
 #[doc(hidden)]
 pub mod simulated;
@@ -39,6 +40,7 @@ pub use error::SendError;
 pub use obstacle::Obstacle;
 pub use partitioner::{PartitionFunction, Partitioner};
 pub use scope::ProducerScope;
+pub use send_once::{OnceDelivery, SentOnce};
 pub use stats::ProducerStats;
 pub(crate) use transactional::TransactionalIdentity;
 
@@ -65,7 +67,7 @@ use crate::slow_warning::LastError;
 use crate::traces::{self, Injector};
 use accumulator::{Accumulator, BatchPolicy, OpenBatch};
 use admission::{Backpressure, look_up_topic};
-use conditional::ConditionalAppends;
+use conditional::{ConditionalAppends, IdLanes};
 use delivery::BatchCompletion;
 use failures::{CloneReports, Failures};
 use ids::ProducerIds;
@@ -233,6 +235,7 @@ impl ProducerBuilder {
             delivered: Arc::new(delivered),
             linger: Arc::default(),
             conditional: ConditionalAppends::default(),
+            id_lanes: IdLanes::default(),
             is_closed: AtomicBool::new(false),
             removed_batches: Mutex::default(),
         };
@@ -281,6 +284,7 @@ struct ProducerInner {
     delivered: Arc<DeliveryState>,
     linger: Arc<SharedLinger>,
     conditional: ConditionalAppends,
+    id_lanes: IdLanes,
     is_closed: AtomicBool,
     /// The last batches of partitions that a re-created topic no longer has. A flush must wait until they have failed.
     removed_batches: Mutex<Vec<Arc<BatchCompletion>>>,

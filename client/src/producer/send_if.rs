@@ -313,7 +313,7 @@ impl ConditionalSend {
 }
 
 /// Returns whether the cached metadata may be that of a deleted topic of the same name, or have too few partitions.
-fn is_metadata_outdated(error: &SendError) -> bool {
+pub(super) fn is_metadata_outdated(error: &SendError) -> bool {
     let SendError::Broker(error) = error else { return false };
     matches!(error.code(), Some(ErrorCode::UnknownTopic | ErrorCode::InvalidPartitionCount))
 }

@@ -16,7 +16,7 @@ pub struct ProducerStats {
     /// Records that were written again after a failed attempt. Each repetition counts.
     pub retried: u64,
     /// Records that ended with an error, including those that were rejected before they were buffered.
-    /// Conflicts of [`Producer::send_if`] are not counted, here or in `sent`.
+    /// Conflicts of [`Producer::send_if`] and repeats of [`Producer::send_once`] are not counted, here or in `sent`.
     pub failed: u64,
     /// Records that are enqueued, and neither acknowledged nor failed yet.
     pub buffered: u64,

@@ -31,6 +31,7 @@ mod ranges;
 mod read_settings;
 mod replaced_profiles;
 mod replaying;
+mod sending_once;
 mod sharing;
 mod situations;
 mod stored_offsets;

@@ -1,9 +1,10 @@
-//! Scans the keys of a batch without copying its records, for lookups by key.
+//! Scans the keys and ids of a batch without copying its records, for the key index.
 
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
 
+use crate::condition::ID_HEADER;
 use crate::ids::{Offset, Timestamp};
 use crate::limits;
 
@@ -21,6 +22,17 @@ pub struct KeyedRecord<'a> {
     pub key: &'a [u8],
     batch: &'a BatchHeader,
     raw: RawRecord<'a>,
+}
+
+/// The parts of a well-formed record that the key index holds.
+#[derive(Debug, Clone, Copy)]
+pub struct IndexedRecord<'a> {
+    /// Its position in the partition.
+    pub offset: Offset,
+    /// Its key.
+    pub key: Option<&'a [u8]>,
+    /// The value of its last [`ID_HEADER`].
+    pub id: Option<&'a [u8]>,
 }
 
 impl KeyedRecord<'_> {
@@ -58,6 +70,26 @@ pub fn scan_keyed_records(
     batch: &[u8],
     mut visit: impl FnMut(KeyedRecord<'_>) -> ControlFlow<()>,
 ) -> usize {
+    scan_records(header, batch, |IndexedRecord { offset, key, .. }, raw| match key {
+        Some(key) => visit(KeyedRecord { offset, key, batch: header, raw }),
+        None => ControlFlow::Continue(()),
+    })
+}
+
+/// As [`scan_keyed_records`], for the keys and ids of all records.
+pub fn scan_indexed_records(
+    header: &BatchHeader,
+    batch: &[u8],
+    mut visit: impl FnMut(IndexedRecord<'_>) -> ControlFlow<()>,
+) -> usize {
+    scan_records(header, batch, |record, _| visit(record))
+}
+
+fn scan_records(
+    header: &BatchHeader,
+    batch: &[u8],
+    mut visit: impl for<'a> FnMut(IndexedRecord<'a>, RawRecord<'a>) -> ControlFlow<()>,
+) -> usize {
     if header.is_control {
         return 0;
     }
@@ -65,13 +97,18 @@ pub fn scan_keyed_records(
     let (mut delta_min, mut scanned) = (0, 0);
     let _ = raw::each_record::<false>(header, body, limits::BATCH_DECOMPRESSED_BYTES_MAX, |_, raw| {
         let delta = raw.checked_delta(header, delta_min)?;
-        raw.each_header::<false>(|_, _| {})?;
+        let mut id = None;
+        raw.each_header::<false>(|name, value| {
+            if name == ID_HEADER.as_bytes() {
+                id = value;
+            }
+        })?;
         delta_min = delta + 1;
         scanned += raw.bytes.len();
         let offset = Offset(header.base_offset.0 + u64::from(delta));
-        match raw.key.map(|key| visit(KeyedRecord { offset, key, batch: header, raw })) {
-            Some(ControlFlow::Break(())) => Err("the visitor ended the scan"),
-            Some(ControlFlow::Continue(())) | None => Ok(()),
+        match visit(IndexedRecord { offset, key: raw.key, id }, raw) {
+            ControlFlow::Break(()) => Err("the visitor ended the scan"),
+            ControlFlow::Continue(()) => Ok(()),
         }
     });
     scanned

@@ -32,7 +32,7 @@ pub use header::{
     BatchError, BatchHeader, CRC_AT, HEADER_LEN, TimestampType, clear_delete_horizon, clear_ignored_fields,
     is_control, is_transactional, mark_transactional, seal, set_append_time, stamp,
 };
-pub use keyed::{KeyedRecord, scan_keyed_records};
+pub use keyed::{IndexedRecord, KeyedRecord, scan_indexed_records, scan_keyed_records};
 pub use marker::Marker;
 pub use numbering::{Numbering, ProducerIdentity, number};
 pub use record::{Header, Record};

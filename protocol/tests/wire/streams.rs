@@ -158,7 +158,7 @@ proptest! {
     ) {
         let condition = match key {
             Some(key) => AppendCondition::KeyOffset { key: key.into(), offset },
-            None => AppendCondition::EndOffset(offset.unwrap_or(Offset::ZERO)),
+            None => offset.map_or(AppendCondition::NewIds, AppendCondition::EndOffset),
         };
         let attempt = ConditionalAttempt { condition, first_attempt_at, partition_count: std::num::NonZero::new(partitions) };
         let producer = Some(ProducerIdentity { id: ProducerId(1), epoch: ProducerEpoch(2) });
@@ -217,9 +217,15 @@ fn contradictory_conditions_and_long_keys_are_rejected() {
     };
     let longest = limits::LOOKUP_KEY_BYTES_MAX;
     assert!(decode(1, u64::MAX, longest).is_ok());
-    for (kind, offset, key_len) in
-        [(2, 0, 0), (0, u64::MAX, 0), (0, 0, 1), (1, 1 << 63, 1), (1, 0, longest + 1)]
-    {
+    for (kind, offset, key_len) in [
+        (3, u64::MAX, 0),
+        (2, 0, 0),
+        (2, u64::MAX, 1),
+        (0, u64::MAX, 0),
+        (0, 0, 1),
+        (1, 1 << 63, 1),
+        (1, 0, longest + 1),
+    ] {
         assert!(decode(kind, offset, key_len).is_err(), "{kind} {offset} {key_len}");
     }
 }

@@ -65,6 +65,7 @@ impl KeyHistory {
         }
         let is_met = match &record.condition {
             None => true,
+            Some(AppendCondition::NewIds) => unreachable!("the simulated writers send no ids"),
             Some(AppendCondition::EndOffset(end)) => *end == offset,
             Some(AppendCondition::KeyOffset { key, offset: expected }) => {
                 let last = self.offsets.get(key).and_then(|offsets| offsets.last().copied());
@@ -99,6 +100,7 @@ impl KeyHistory {
     ) -> Result<(), Violation> {
         let condition = self.sent[&value].condition.as_ref().expect("only a condition conflicts");
         let (expected, is_committed, is_deleted) = match condition {
+            AppendCondition::NewIds => unreachable!("the simulated writers send no ids"),
             AppendCondition::EndOffset(end) => {
                 (Some(*end), current.is_some_and(|current| current <= committed_end), false)
             }

@@ -5,8 +5,8 @@
 //! ```
 
 mod conditional;
-mod dump;
 mod doubling;
+mod dump;
 mod encoding;
 mod given;
 mod placement;
@@ -47,8 +47,8 @@ use crate::obstacles;
 use crate::record_input::{CsvArgs, CsvInput, InputError, InputRecord, LineFormat, RecordInput};
 
 use conditional::ConditionArgs;
-use dump::DumpGuard;
 use doubling::Doubling;
+use dump::DumpGuard;
 use encoding::RecordEncoder;
 use given::RecordDefaults;
 use placement::KeyPlacement;

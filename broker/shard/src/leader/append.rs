@@ -87,7 +87,7 @@ impl LeaderRole {
             _ if has_stream_failed(&mut self.broken, &next.pending.reply) => {}
             ConditionCheck::Append => return self.append_conditional(core, now, next),
             ConditionCheck::Duplicate(original) => self.acknowledge_duplicate(core, next.pending, original),
-            ConditionCheck::Conflict(conflict) => self.conditional.hold_conflict(next.pending, conflict),
+            ConditionCheck::Conflict(conflict) => self.conditional.hold_conflict(core, next, conflict),
             ConditionCheck::Rejected(error) => self.refuse(next.pending, error.into()),
             ConditionCheck::LookupFailed(error) => self.refuse(next.pending, error),
         }

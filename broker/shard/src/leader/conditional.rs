@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   arrived ─► a group ─► KeyLookup ─► decided one by one ─┬─► appended, like any batch
-//!                 └─── no key in any condition ───┘        └─► conflicts ─► replies, once final
+//!                 └─── no key or id to look up ───┘        └─► conflicts ─► replies, once final
 //! ```
 //! A lookup's result holds only while nothing else is appended, so ordinary batches pause from the start of a lookup until its group
 //! is decided. The group's own appends update the result. [`quire_engine::condition`] has the rules.
@@ -12,7 +12,7 @@
 //! Appends pause only if the last lookup succeeded. Otherwise the index may still be building, and retries of conditional batches would
 //! slow down every producer. A lookup without a pause is repeated if the log grew meanwhile.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use quire_engine::condition::{ConditionCheck, ConditionChecker, LogBounds, PendingConflict};
@@ -20,7 +20,7 @@ use quire_engine::mutant::{self, Mutant};
 use quire_engine::producer::ProducerOwner;
 use quire_engine::replication::Leader;
 use quire_protocol::batch::{Compression, Numbering};
-use quire_protocol::condition::{AppendCondition, ConditionalAttempt};
+use quire_protocol::condition::{AppendCondition, ConditionalAttempt, Conflict};
 use quire_protocol::{CollectBTree, Offset, limits};
 use quire_storage::{KeyLookupError, NewBatch, ReadError};
 
@@ -28,7 +28,7 @@ use crate::disk::fair_queue::FairQueue;
 use crate::disk::task::Task;
 use crate::error::RequestError;
 use crate::handle::is_damage;
-use crate::leader::key_lookup::{KeyLookup, KeyLookupDone, KeyOffsets, WrittenKeys};
+use crate::leader::key_lookup::{IdOffsets, KeyLookup, KeyLookupDone, KeyOffsets, WaitingBatch, Written};
 use crate::leader::waiters::PendingReply;
 use crate::partition::state::PartitionCore;
 
@@ -47,7 +47,14 @@ pub(crate) struct ConditionalQueue {
     is_index_ready: bool,
     checker: ConditionChecker,
     /// Conflicts that are not final yet.
-    conflicts: Vec<(PendingReply, PendingConflict)>,
+    conflicts: Vec<HeldConflict>,
+}
+
+#[derive(Debug)]
+struct HeldConflict {
+    pending: PendingReply,
+    conflict: PendingConflict,
+    id_conflicts: Option<Box<[Conflict]>>,
 }
 
 /// A batch with its condition.
@@ -66,15 +73,19 @@ enum Group {
     /// The task has the bytes of the group's batches.
     LookingUp { number: u64, log_end: Offset },
     /// `written` has an entry for each batch that is left of the group, and is not empty.
-    Deciding { offsets: Result<KeyOffsets, RequestError>, written: VecDeque<WrittenKeys> },
+    Deciding { offsets: Result<KeyOffsets, RequestError>, id_offsets: IdOffsets, written: VecDeque<Written> },
 }
 
 impl ConditionalBatch {
     fn key(&self) -> Option<&Bytes> {
         match &self.attempt.condition {
-            AppendCondition::EndOffset(_) => None,
+            AppendCondition::EndOffset(_) | AppendCondition::NewIds => None,
             AppendCondition::KeyOffset { key, .. } => Some(key),
         }
+    }
+
+    fn needs_new_ids(&self) -> bool {
+        self.attempt.condition == AppendCondition::NewIds
     }
 }
 
@@ -105,12 +116,17 @@ impl ConditionalQueue {
         let count = self.fill_group(core.append_bytes_max());
         let keys: BTreeSet<Bytes> =
             self.waiting.range(..count).filter_map(ConditionalBatch::key).cloned().collect_set();
-        if keys.is_empty() {
-            let written = vec![WrittenKeys::new(); count].into();
-            self.group = Group::Deciding { offsets: Ok(KeyOffsets::new()), written };
+        if keys.is_empty() && !self.waiting.range(..count).any(ConditionalBatch::needs_new_ids) {
+            let written = vec![Written::default(); count].into();
+            self.group =
+                Group::Deciding { offsets: Ok(KeyOffsets::new()), id_offsets: Ok(BTreeMap::new()), written };
             return true;
         }
-        let take = |next: &mut ConditionalBatch| (next.batch.header, std::mem::take(&mut next.batch.bytes));
+        let take = |next: &mut ConditionalBatch| WaitingBatch {
+            header: next.batch.header,
+            needs_new_ids: next.needs_new_ids(),
+            bytes: std::mem::take(&mut next.batch.bytes),
+        };
         let batches = self.waiting.range_mut(..count).map(take).collect();
         let number = core.start_key_lookup();
         let log = log_bounds(core);
@@ -124,7 +140,7 @@ impl ConditionalQueue {
     /// Adds arrived batches to the waiting ones, and returns how many of those form a group: at least one. A compressed batch ends its
     /// group, so that the lookup need not decompress it.
     fn fill_group(&mut self, bytes_max: usize) -> usize {
-        let mut bytes = 0;
+        let (mut bytes, mut ids) = (0, 0);
         for count in 0..GROUP_BATCHES_MAX {
             if count == self.waiting.len() {
                 self.waiting.extend(self.arrived.pop());
@@ -132,7 +148,10 @@ impl ConditionalQueue {
             let Some(next) = self.waiting.get(count) else { return count };
 
             bytes += next.batch.bytes.len();
-            if bytes > bytes_max {
+            if next.needs_new_ids() {
+                ids += next.batch.header.record_count as usize;
+            }
+            if bytes > bytes_max || ids > limits::NEW_IDS_RECORDS_MAX {
                 return count.max(1);
             }
             if next.batch.header.compression != Compression::None {
@@ -164,7 +183,7 @@ impl ConditionalQueue {
         };
         self.group = match offsets {
             Ok(_) if has_grown => Group::None,
-            offsets => Group::Deciding { offsets, written },
+            offsets => Group::Deciding { offsets, id_offsets: done.id_offsets, written },
         };
         damage
     }
@@ -174,13 +193,16 @@ impl ConditionalQueue {
         &mut self,
         core: &mut PartitionCore,
     ) -> Option<(ConditionalBatch, ConditionCheck<RequestError>)> {
-        let Group::Deciding { offsets, .. } = &self.group else { return None };
+        let Group::Deciding { offsets, id_offsets, written } = &self.group else { return None };
         let next = self.waiting.pop_front().expect("a group has a batch");
+        let log = log_bounds(core);
         let key_offset = match offsets {
+            Ok(_) if next.needs_new_ids() => {
+                written[0].stored_ids(id_offsets, log.start).map(|stored| stored.into_iter().flatten().max())
+            }
             Ok(offsets) => next.key().map_or(Ok(None), |key| offsets[key].clone()),
             Err(error) => Err(error.clone()),
         };
-        let log = log_bounds(core);
         let check = self.checker.check(&mut core.producers, &next.numbering, &next.attempt, log, key_offset);
         Some((next, check))
     }
@@ -192,10 +214,18 @@ impl ConditionalQueue {
 
     /// Moves on to the group's next batch. `base_offset` is the offset at which the last one was appended, if it was.
     pub(crate) fn finish_batch(&mut self, base_offset: Option<Offset>) {
-        let Group::Deciding { offsets, written } = &mut self.group else { return };
-        if let (Some(keys), Some(base), Ok(offsets)) = (written.pop_front(), base_offset, offsets) {
+        let Group::Deciding { offsets, id_offsets, written } = &mut self.group else { return };
+        if let (Some(Written { keys, ids }), Some(base), Ok(offsets)) =
+            (written.pop_front(), base_offset, offsets)
+        {
             let placed = |(key, delta)| (key, Ok(Some(Offset(base.0 + delta))));
             offsets.extend(keys.into_iter().map(placed));
+            if let Ok(id_offsets) = id_offsets
+                && !written.is_empty()
+            {
+                // The new record replaces an earlier one of its id, which retention may have deleted since the lookup.
+                id_offsets.extend(ids.into_iter().map(|(id, delta)| (id, Offset(base.0 + delta))));
+            }
         }
         if written.is_empty() {
             self.group = Group::None;
@@ -203,25 +233,42 @@ impl ConditionalQueue {
     }
 
     /// Holds a conflict until it is final. Only a limited number release their memory, which bounds the rest.
-    pub(crate) fn hold_conflict(&mut self, mut pending: PendingReply, conflict: PendingConflict) {
+    pub(crate) fn hold_conflict(
+        &mut self,
+        core: &PartitionCore,
+        batch: ConditionalBatch,
+        conflict: PendingConflict,
+    ) {
+        let id_conflicts = match &self.group {
+            Group::Deciding { id_offsets, written, .. } if batch.needs_new_ids() => {
+                let stored = written[0]
+                    .stored_ids(id_offsets, core.log.start_offset())
+                    .expect("the ids have conflicted");
+                Some(stored.into_iter().map(|current| Conflict { current }).collect())
+            }
+            _ => None,
+        };
+
+        let mut pending = batch.pending;
         if self.conflicts.len() < limits::REPLICATING_BATCHES_MAX {
             drop(std::mem::take(&mut pending.permit));
         }
-        self.conflicts.push((pending, conflict));
+        self.conflicts.push(HeldConflict { pending, conflict, id_conflicts });
     }
 
     /// Reports the conflicts that are final.
     pub(crate) fn send_conflicts(&mut self, core: &PartitionCore, leader: &Leader) {
-        for (pending, held) in self.conflicts.extract_if(.., |(_, held)| held.is_final(leader)) {
+        for held in self.conflicts.extract_if(.., |held| held.conflict.is_final(leader)) {
             core.metrics.append_conflicts.increment(1);
-            pending.reply.send(Err(held.conflict.into()));
+            let error = RequestError { id_conflicts: held.id_conflicts, ..held.conflict.conflict.into() };
+            held.pending.reply.send(Err(error));
         }
     }
 
     /// Sends `error` instead of the conflicts that are not final.
     pub(crate) fn fail_conflicts(&mut self, error: &RequestError) {
-        for (pending, _) in self.conflicts.drain(..) {
-            pending.reply.send(Err(error.clone()));
+        for held in self.conflicts.drain(..) {
+            held.pending.reply.send(Err(error.clone()));
         }
     }
 

@@ -2,7 +2,7 @@
 
 use quire_engine::producer::ProducerOwner;
 use quire_protocol::batch::ProducerIdentity;
-use quire_protocol::condition::{AppendCondition, ConditionalAttempt};
+use quire_protocol::condition::{AppendCondition, ConditionalAttempt, ID_HEADER};
 use quire_protocol::replicate::LeaderMessage;
 use quire_protocol::topic_config::CleanupPolicy;
 use quire_protocol::{ProducerEpoch, ProducerId, Sequence};
@@ -61,6 +61,16 @@ fn if_end(producer: u64, end: u64) -> Attempt {
     Attempt { producer: Some(producer), condition: Some(condition), ..ordinary("other") }
 }
 
+/// Its records have no keys.
+fn if_new(producer: u64, ids: &[&'static str]) -> Attempt {
+    Attempt {
+        producer: Some(producer),
+        condition: Some(AppendCondition::NewIds),
+        keys: ids.to_vec(),
+        ..ordinary("")
+    }
+}
+
 impl Attempt {
     fn retried_since(&self, high_watermark: u64) -> Attempt {
         Attempt { first_attempt_at: Some(high_watermark), ..self.clone() }
@@ -103,7 +113,12 @@ impl Rig {
         for key in attempt.keys {
             let key = Some(key.into());
             let value = Some(vec![0; attempt.value_len].into());
-            builder.push(&Record { key, value, ..Record::default() }, Timestamp(1)).expect("it fits");
+            let mut record = Record { key, value, ..Record::default() };
+            if attempt.condition == Some(AppendCondition::NewIds) {
+                let id = record.key.take().expect("set above");
+                record = record.with_header(ID_HEADER, id);
+            }
+            builder.push(&record, Timestamp(1)).expect("it fits");
         }
         let producer = |id| ProducerIdentity { id: ProducerId(id), epoch: ProducerEpoch(0) };
         let numbering = attempt.producer.map(|id| (producer(id), Sequence(attempt.sequence)));
@@ -227,7 +242,7 @@ fn a_lookup_decompresses_no_waiting_batch() {
     let compressed = Attempt { compression: Compression::Lz4, value_len: 10_000, ..if_key(2, "k", Some(1)) };
     let mut streams = rig.send([if_key(1, "k", Some(0)), compressed, if_key(3, "k", Some(1))]);
     let done = rig.run_lookup();
-    assert_eq!(done.batches.iter().map(|(_, written)| written.len()).collect::<Vec<_>>(), [1, 0]);
+    assert_eq!(done.batches.iter().map(|(_, written)| written.keys.len()).collect::<Vec<_>>(), [1, 0]);
     rig.deliver_lookup(done);
     rig.run_all();
     assert_eq!(answers(&mut streams), [Acked(1), Acked(2), Conflict(Some(2))]);
@@ -505,4 +520,27 @@ fn conditional_batch_waits_for_the_verdict_on_the_clock() {
     rig.now.awaits_verdict = false;
     rig.advance_and_run(limits::CLOCK_VERDICT_POLL_INTERVAL);
     assert_eq!(answers(&mut streams), [Acked(1)]);
+}
+
+#[test]
+fn a_batch_with_a_known_id_gets_the_offset_of_each_id_and_appends_nothing() {
+    let mut rig = Rig::with_key(indexed());
+    let racing = [if_new(1, &["a", "k"]), if_new(2, &["b", "a"]), if_new(3, &["c", "c"]), if_new(4, &["c"])];
+    assert_eq!(rig.decide(racing), [Acked(1), Conflict(Some(1)), Failed(ErrorCode::InvalidBatch), Acked(3)]);
+
+    let [mut stream] =
+        rig.send_and_run([Attempt { compression: Compression::Lz4, ..if_new(5, &["c", "b", "k"]) }]);
+    let [Err(RequestError { id_conflicts: Some(conflicts), .. })] = &stream.take_replies()[..] else {
+        panic!("two ids are known")
+    };
+    let offsets: Vec<_> = conflicts.iter().map(|conflict| conflict.current).collect();
+    assert_eq!(offsets, [Some(Offset(3)), None, Some(Offset(2))]);
+    assert_eq!(rig.log_end(), 4);
+}
+
+#[test]
+fn a_repeated_id_is_answered_only_once_its_first_record_is_committed() {
+    let mut rig = Rig::with_key_and_follower();
+    assert_eq!(rig.decide([if_new(1, &["a"]), if_new(2, &["a"])]), [Pending, Pending]);
+    assert_eq!(rig.log_end(), 2);
 }

@@ -311,6 +311,9 @@ async fn write_replies(
                         context.metrics.produce_seconds.record(since.elapsed());
                     }
                 }
+                Err(RequestError { id_conflicts: Some(conflicts), .. }) => {
+                    conflicts.iter().for_each(|conflict| Answer::Conflict(*conflict).encode(&mut bytes));
+                }
                 Err(RequestError { conflict: Some(conflict), .. }) => {
                     Answer::Conflict(conflict).encode(&mut bytes)
                 }

@@ -104,10 +104,12 @@ impl EntryBuffer {
 
     /// Adds a frame's entries, and returns its uncompressed length.
     fn add_frame(&mut self, seed: &HashSeed, frame: &FrameHeader, header: &BatchHeader, batch: &[u8]) -> u64 {
-        let scanned = batch::scan_keyed_records(header, batch, |record| {
+        let scanned = batch::scan_indexed_records(header, batch, |record| {
             // The log start may lie inside the first frame.
             if record.offset >= self.offsets.end {
-                self.entries.push(Entry { hash: seed.hash_key(record.key), offset: record.offset });
+                let hashes = [record.key.map(|key| seed.hash_key(key)), record.id.map(|id| seed.hash_id(id))];
+                self.entries
+                    .extend(hashes.into_iter().flatten().map(|hash| Entry { hash, offset: record.offset }));
             }
             ControlFlow::Continue(())
         });

@@ -47,9 +47,16 @@ impl CompactedPrefix {
 
 impl Span {
     pub(super) fn is_outdated(&self, compacted: CompactedPrefix) -> bool {
-        self.run
-            .as_ref()
-            .is_some_and(|run| compacted.outdates(self.offsets.start, run.trailer.compaction_generation))
+        self.lacks_ids()
+            || self
+                .run
+                .as_ref()
+                .is_some_and(|run| compacted.outdates(self.offsets.start, run.trailer.compaction_generation))
+    }
+
+    /// Whether the span has a run, and that serves only keys.
+    pub(super) fn lacks_ids(&self) -> bool {
+        self.run.as_ref().is_some_and(|run| !run.trailer.has_ids)
     }
 
     /// Whether the run no longer serves most of its offsets, because of retention or a newer run.
@@ -86,10 +93,12 @@ pub(super) fn insert_run(runs: &mut Vec<Arc<Run>>, new: Arc<Run>) -> Vec<String>
     runs.splice(replaced, [new]).map(|run| run.trailer.name.file_name()).collect()
 }
 
-/// The first gap, because lookups fail there. Without one, the outdated offsets from the oldest run on, so that compactions cannot
-/// keep the build at the log start.
+/// The first gap, or else the first run without ids, because lookups fail there. Otherwise the outdated offsets from the oldest run on,
+/// so that compactions cannot keep the build at the log start.
 pub(super) fn next_range_to_build(spans: &[Span], compacted: CompactedPrefix) -> Option<Range<Offset>> {
-    if let Some(gap) = spans.iter().find(|span| span.run.is_none()) {
+    if let Some(gap) =
+        spans.iter().find(|span| span.run.is_none()).or_else(|| spans.iter().find(|span| span.lacks_ids()))
+    {
         return Some(gap.offsets.clone());
     }
     let outdated = spans.iter().enumerate().filter(|(_, span)| span.is_outdated(compacted));

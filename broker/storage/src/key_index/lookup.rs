@@ -12,15 +12,15 @@ use quire_protocol::ids::Offset;
 
 use super::buffer::{ReadLimits, split_frame};
 use super::coverage::{self, Span};
-use super::run::RunReader;
-use super::{KeyIndex, KeyIndexError, lock};
+use super::run::{Entry, RunReader};
+use super::{HashSeed, KeyIndex, KeyIndexError, lock};
 use crate::error::ReadError;
 use crate::reader::{LogReader, Residency};
 
 /// A lookup starts again if a merge or a compaction has replaced files under it, up to this many times in all.
 const ATTEMPTS_MAX: usize = 3;
 /// Reading a candidate counts as at least this many bytes of work.
-const CANDIDATE_BYTES_MIN: u64 = 1024;
+pub(super) const CANDIDATE_BYTES_MIN: u64 = 1024;
 
 /// One page of a key's records.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -64,10 +64,20 @@ pub enum KeyLookupError {
     Read(#[from] ReadError),
 }
 
-enum AttemptError {
+pub(super) enum AttemptError {
     /// The file of the run that starts at this offset could not be read.
     Run(Offset),
     Lookup(KeyLookupError),
+}
+
+/// The state of an index for one attempt of a lookup.
+pub(super) struct Snapshot<T> {
+    /// The requested offsets that the log has.
+    pub(super) offsets: Range<Offset>,
+    pub(super) log_end: Offset,
+    pub(super) spans: Vec<Span>,
+    /// The part of the tail that the lookup has selected.
+    pub(super) selected: T,
 }
 
 /// One attempt, on a snapshot of the index.
@@ -124,12 +134,19 @@ impl LogReader {
         offsets: Range<Offset>,
         search: impl Fn(&mut Lookup<'_>) -> Result<T, AttemptError>,
     ) -> Result<T, KeyLookupError> {
+        self.look_up_in_index(|index| search(&mut Lookup::start(self, index, key, offsets.clone())?))
+    }
+
+    /// Repeats `attempt` if the index or the log has changed under it.
+    pub(super) fn look_up_in_index<T>(
+        &self,
+        attempt: impl Fn(&KeyIndex) -> Result<T, AttemptError>,
+    ) -> Result<T, KeyLookupError> {
         let index = self.shared().key_index().ok_or(KeyLookupError::Disabled)?;
         let mut indexed_to = self.log_start();
         for _ in 0..ATTEMPTS_MAX {
             let swap_count = self.shared().swap_count();
-            let found = Lookup::start(self, &index, key, offsets.clone()).and_then(|mut it| search(&mut it));
-            match found {
+            match attempt(&index) {
                 // A truncation may have changed the log under the lookup, and may be the cause of an error.
                 _ if index.is_retired() => break,
                 // A compaction may have removed a record in favour of one that was appended after the snapshot.
@@ -159,14 +176,14 @@ impl KeyIndex {
     }
 }
 
-impl<'a> Lookup<'a> {
+impl<T> Snapshot<T> {
     /// Extends the tail over `offsets`, which saves later lookups that work, and takes a snapshot.
-    fn start(
-        log: &'a LogReader,
+    pub(super) fn take(
+        log: &LogReader,
         index: &KeyIndex,
-        key: &'a [u8],
         offsets: Range<Offset>,
-    ) -> Result<Lookup<'a>, AttemptError> {
+        select: impl FnOnce(&HashSeed, &[Entry]) -> T,
+    ) -> Result<Snapshot<T>, AttemptError> {
         let loaded = match index.loaded.get() {
             Some(loaded) => loaded,
             None => index.load(log, &log.shared().lock_key_index_files()).map_err(|error| match error {
@@ -174,7 +191,7 @@ impl<'a> Lookup<'a> {
                 KeyIndexError::Log(error) => error.into(),
             })?,
         };
-        let (hash, log_end) = (loaded.seed.hash_key(key), log.end_offset());
+        let log_end = log.end_offset();
         let end = offsets.end.min(log_end);
         let mut contents = lock(&loaded.contents);
         if contents.tail.offsets.end < end {
@@ -189,12 +206,29 @@ impl<'a> Lookup<'a> {
         if tail.offsets.end < end {
             return Err(AttemptError::building(tail.offsets.end));
         }
+        let spans = coverage::split_into_spans(&contents.runs, offsets.start..end.min(tail.offsets.start));
+        Ok(Snapshot { offsets, log_end, spans, selected: select(&loaded.seed, &tail.entries) })
+    }
+}
+
+impl<'a> Lookup<'a> {
+    fn start(
+        log: &'a LogReader,
+        index: &KeyIndex,
+        key: &'a [u8],
+        offsets: Range<Offset>,
+    ) -> Result<Lookup<'a>, AttemptError> {
+        let Snapshot { offsets, log_end, spans, selected: (hash, tail) } =
+            Snapshot::take(log, index, offsets, |seed, tail| {
+                let hash = seed.hash_key(key);
+                (hash, tail.iter().filter(|entry| entry.hash == hash).map(|entry| entry.offset).collect())
+            })?;
         Ok(Lookup {
             log,
             key,
             hash,
-            spans: coverage::split_into_spans(&contents.runs, offsets.start..end.min(tail.offsets.start)),
-            tail: tail.entries.iter().filter(|entry| entry.hash == hash).map(|entry| entry.offset).collect(),
+            spans,
+            tail,
             offsets,
             log_end,
             last_stable_offset: log.last_stable_offset(),
@@ -339,7 +373,7 @@ impl<'a> Lookup<'a> {
 }
 
 impl AttemptError {
-    fn building(indexed_to: Offset) -> AttemptError {
+    pub(super) fn building(indexed_to: Offset) -> AttemptError {
         AttemptError::Lookup(KeyLookupError::Building { indexed_to })
     }
 }

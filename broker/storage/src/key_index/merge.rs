@@ -33,6 +33,7 @@ impl RunMerge {
     pub(super) fn new(log: &LogReader, spans: &[Span], serial: u64, compaction_generation: u32) -> RunMerge {
         let input = |span: &Span| {
             let run = span.run.clone().expect("gaps are not merged");
+            assert!(run.trailer.has_ids, "a run without ids is rebuilt, not merged");
             MergeInput { run, offsets: span.offsets.clone(), position: 0 }
         };
         let inputs: Vec<_> = spans.iter().map(input).collect();

@@ -7,12 +7,14 @@
 //! ```
 //! Jobs and lookups extend the tail from the log. A job writes a full tail as a run, merges runs, and builds runs for gaps. A run has an
 //! entry for every keyed record among its offsets, and may have more: a lookup reads each candidate from the log and compares the key.
+//! A record's id has an entry too, under a hash of its own. The runs of release 0.2.0 have none: they serve keys until they are rebuilt.
 //!
 //! A [`KeyIndex`] is valid only while its log grows. Before a truncation or a reset the log retires it, and afterwards loads a new one
 //! from the remaining files. `log/key_indexing.rs` schedules the jobs.
 
 mod buffer;
 mod coverage;
+mod id_lookup;
 mod load;
 mod lookup;
 mod merge;
@@ -157,6 +159,11 @@ impl KeyIndex {
 impl HashSeed {
     pub(crate) fn hash_key(&self, key: &[u8]) -> u64 {
         SipHasher13::new_with_key(&self.0).hash(key)
+    }
+
+    /// Differs from the hash of an equal key, so that the key's records are no candidates for the id.
+    pub(crate) fn hash_id(&self, id: &[u8]) -> u64 {
+        !self.hash_key(id)
     }
 }
 

@@ -22,12 +22,14 @@ const BLOCK_HEADER_LEN: u64 = 16;
 const BLOCK_ENTRIES: u64 = 255;
 /// One page, so that a probe of a cold file is one read of the device.
 const BLOCK_LEN: u64 = BLOCK_HEADER_LEN + BLOCK_ENTRIES * ENTRY_LEN;
-const TRAILER_FORMAT: Format = Format { magic: *b"QKEY", version: 1, body_len_max: 108 };
+const TRAILER_FORMAT: Format = Format { magic: *b"QKEY", version: 2, body_len_max: 108 };
+/// The format of release 0.2.0. That release discards runs of version 2, so after a rollback it cannot extend them without ids.
+const TRAILER_FORMAT_WITHOUT_IDS: Format = Format { version: 1, ..TRAILER_FORMAT };
 const TRAILER_LEN: usize = TRAILER_FORMAT.body_len_max + small_file::ENVELOPE_LEN;
 /// A search interpolates this often, because hashes are uniform. Then it bisects, because one key may fill many blocks.
 const INTERPOLATED_PROBES: u32 = 4;
 
-/// One keyed record. Runs are sorted by hash, then by offset.
+/// One record's key or id. Runs are sorted by hash, then by offset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Entry {
     pub(crate) hash: u64,
@@ -52,6 +54,8 @@ pub(crate) struct RunTrailer {
     /// The end offset and the chain of the last frame among its offsets; `None` if compaction had left none.
     pub(crate) last_frame: Option<(Offset, Chain)>,
     pub(crate) source: SourceSegments,
+    /// Whether the records' ids have entries.
+    pub(crate) has_ids: bool,
 }
 
 /// A complete file. It holds no descriptor.
@@ -107,12 +111,15 @@ impl RunTrailer {
         body.put_u64_le(self.source.hash);
         body.put_u64_le(frame_end.0);
         body.put_slice(&chain.0);
-        small_file::seal(TRAILER_FORMAT, &body)
+        small_file::seal(if self.has_ids { TRAILER_FORMAT } else { TRAILER_FORMAT_WITHOUT_IDS }, &body)
     }
 
     fn decode(bytes: &[u8; TRAILER_LEN]) -> Option<RunTrailer> {
         // The envelope's length field matches the fixed size, so the body has every field.
-        let mut body = small_file::open(TRAILER_FORMAT, bytes).ok()?;
+        let (mut body, has_ids) = match small_file::open(TRAILER_FORMAT, bytes) {
+            Ok(body) => (body, true),
+            Err(_) => (small_file::open(TRAILER_FORMAT_WITHOUT_IDS, bytes).ok()?, false),
+        };
         let seed = HashSeed(body.get_u128_le().to_le_bytes());
         let (start, end, serial) = (Offset(body.get_u64_le()), Offset(body.get_u64_le()), body.get_u64_le());
         let (compaction_generation, entry_count) = (body.get_u32_le(), body.get_u64_le());
@@ -128,6 +135,7 @@ impl RunTrailer {
             entry_count,
             last_frame,
             source,
+            has_ids,
         })
     }
 
@@ -373,6 +381,7 @@ mod tests {
             entry_count: 0,
             last_frame,
             source: SourceSegments::NONE,
+            has_ids: true,
         });
         for entry in &entries {
             writer.push(*entry);

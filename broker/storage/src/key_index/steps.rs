@@ -34,7 +34,7 @@ pub(crate) enum StepKind {
     Idle,
     /// Writes the tail, so that the next open reads little, and drops unfinished merges.
     Close,
-    /// Indexes old records: those in a gap, or those that were compacted.
+    /// Indexes old records: those in a gap, those of a run without ids, or those that were compacted.
     Build,
 }
 
@@ -180,6 +180,7 @@ impl RunningStep<'_> {
             entry_count: 0,
             last_frame,
             source: SourceSegments::of(&self.step.log, offsets.start..incomplete_end),
+            has_ids: true,
         });
         entries.sort_unstable();
         entries.into_iter().for_each(|entry| writer.push(entry));

@@ -44,11 +44,18 @@ pub(in crate::producer) struct ConditionalBatch<'a> {
 }
 
 /// The stream of one attempt. Dropping it discards the bytes that the broker has not received.
-struct AttemptStream {
+pub(super) struct AttemptStream {
     connection: Arc<Connection>,
     send: SendStream,
     answers: ResponseStream,
     _permit: StreamPermit,
+}
+
+/// The leader's decision about a batch.
+pub(super) enum Response {
+    Acked(Ack),
+    /// The current offset of each conflict.
+    Conflicts(Vec<Option<Offset>>),
 }
 
 impl ConditionalBatch<'_> {
@@ -107,15 +114,27 @@ impl ConditionalBatch<'_> {
         if let Some(stream) = stream.take()
             && let Action::Write(batch) = &action
         {
-            return self.ask_leader(stream.exchange(batch.clone())).await;
+            return Ok(match self.ask_leader(stream.exchange(batch.clone(), 1)).await? {
+                Response::Acked(ack) => Input::Acked(ack),
+                Response::Conflicts(offsets) => Input::Conflict { current: offsets[0] },
+            });
         }
         match action {
             Action::RequestId => request_producer_id(self.client.brokers()).await.map(Input::ProducerId),
             Action::Open { producer, first_attempt_at } => {
                 if has_failed {
-                    self.refresh_metadata().await?;
+                    self.topic =
+                        refresh_metadata(self.client, &self.topic, self.partition, self.partition_count)
+                            .await?;
                 }
-                let opening = self.ask_leader(self.open(producer, first_attempt_at)).await;
+                let attempt = ConditionalAttempt {
+                    condition: self.condition.expected.clone(),
+                    first_attempt_at,
+                    partition_count: self.partition_count,
+                };
+                let opening =
+                    AttemptStream::open(self.client, &self.topic, self.partition, producer, &attempt);
+                let opening = self.ask_leader(opening).await;
                 let (opened_stream, opened) = opening
                     .map_err(|error| leader_requests::retry_if_leader_is_behind(error, &self.topic))?;
                 *stream = Some(opened_stream);
@@ -125,51 +144,54 @@ impl ConditionalBatch<'_> {
         }
     }
 
-    async fn refresh_metadata(&mut self) -> Result<(), Error> {
-        let led = self.topic.leadership(self.partition);
-        let topic = self.client.metadata().refresh_from_others(&self.topic, led).await?;
-        if topic.id != self.topic.id {
-            let message = format!("\"{}\" was deleted and created again", topic.name);
-            return Err(Error::broker(ErrorCode::UnknownTopic, message));
-        }
-        let is_outdated = |used: Placement| {
-            used.partitions < topic.partitions()
-                || (topic.partitioner.is_checked() && !topic.partitioner.hashes().contains(used.hashes))
-        };
-        if self.partition_count.map(Placement::decode).is_some_and(is_outdated) {
-            let message = format!(
-                "\"{}\" has more partitions or another partitioner now, so the key may have moved",
-                topic.name
-            );
-            return Err(Error::broker(ErrorCode::InvalidPartitionCount, message));
-        }
-        self.topic = topic;
-        Ok(())
-    }
-
     async fn ask_leader<T>(&self, request: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
         leader_requests::unless_leader_changes(self.client, &self.topic, self.partition, request).await
     }
+}
 
-    async fn open(
-        &self,
+/// Returns newer metadata of the topic. Fails if the partition is no longer the one that the caller has chosen.
+pub(super) async fn refresh_metadata(
+    client: &Client,
+    known: &Arc<TopicMetadata>,
+    partition: PartitionIndex,
+    partition_count: Option<NonZeroU32>,
+) -> Result<Arc<TopicMetadata>, Error> {
+    let topic = client.metadata().refresh_from_others(known, known.leadership(partition)).await?;
+    if topic.id != known.id {
+        let message = format!("\"{}\" was deleted and created again", topic.name);
+        return Err(Error::broker(ErrorCode::UnknownTopic, message));
+    }
+    let is_outdated = |used: Placement| {
+        used.partitions < topic.partitions()
+            || (topic.partitioner.is_checked() && !topic.partitioner.hashes().contains(used.hashes))
+    };
+    if partition_count.map(Placement::decode).is_some_and(is_outdated) {
+        let message = format!(
+            "\"{}\" has more partitions or another partitioner now, so the key may have moved",
+            topic.name
+        );
+        return Err(Error::broker(ErrorCode::InvalidPartitionCount, message));
+    }
+    Ok(topic)
+}
+
+impl AttemptStream {
+    pub(super) async fn open(
+        client: &Client,
+        topic: &Arc<TopicMetadata>,
+        partition: PartitionIndex,
         producer: ProducerIdentity,
-        first_attempt_at: Option<Offset>,
+        attempt: &ConditionalAttempt,
     ) -> Result<(AttemptStream, Opened), Error> {
-        let connection = self.client.metadata().leader(&self.topic, self.partition).await?;
+        let connection = client.metadata().leader(topic, partition).await?;
         let permit = connection.streams.acquire_for_produce().await;
         let header = ProduceHeader {
-            partition: self.topic.partition(self.partition),
-            leader_epoch: self.topic.leadership(self.partition).map(|led| led.epoch).unwrap_or_default(),
+            partition: topic.partition(partition),
+            leader_epoch: topic.leadership(partition).map(|led| led.epoch).unwrap_or_default(),
             acks: Acks::All,
             producer: Some(producer),
         };
-        let attempt = ConditionalAttempt {
-            condition: self.condition.expected.clone(),
-            first_attempt_at,
-            partition_count: self.partition_count,
-        };
-        match answers::open(&connection, &ConditionHeader::encode_opening(&header, &attempt)).await? {
+        match answers::open(&connection, &ConditionHeader::encode_opening(&header, attempt)).await? {
             Ok((send, answers, opened)) => {
                 Ok((AttemptStream { connection, send, answers, _permit: permit }, opened))
             }
@@ -179,11 +201,9 @@ impl ConditionalBatch<'_> {
             }
         }
     }
-}
 
-impl AttemptStream {
-    /// Writes the batch, and waits for the response.
-    async fn exchange(mut self, batch: Bytes) -> Result<Input, Error> {
+    /// Writes the batch, and waits for its acknowledgement, or for this many conflicts.
+    pub(super) async fn exchange(mut self, batch: Bytes, conflict_count: usize) -> Result<Response, Error> {
         let AttemptStream { connection, send, answers, .. } = &mut self;
         let mut pieces: Vec<_> = quire_transport::pieces(batch).collect();
         match send.write_all_chunks(&mut pieces).await {
@@ -191,10 +211,18 @@ impl AttemptStream {
             Ok(()) | Err(WriteError::Stopped(_)) => send.finish(),
             Err(error) => return Err(response_lost(connection.stream_lost_error(error))),
         }
+
+        let mut conflicts = Vec::new();
         loop {
             match answers.inbox.next_message().map_err(|error| connection.protocol_error(error))? {
-                Some(Answer::Ack(ack)) => return Ok(Input::Acked(ack)),
-                Some(Answer::Conflict(conflict)) => return Ok(Input::Conflict { current: conflict.current }),
+                Some(Answer::Ack(ack)) => return Ok(Response::Acked(ack)),
+                Some(Answer::Conflict(conflict)) => {
+                    conflicts.push(conflict.current);
+                    if conflicts.len() == conflict_count {
+                        return Ok(Response::Conflicts(conflicts));
+                    }
+                    continue;
+                }
                 Some(Answer::Failure(failure)) => return Err(answers::failure_to_error(failure)),
                 Some(_) => return Err(connection.protocol_error("it sent an unexpected message")),
                 None => {}

@@ -69,6 +69,7 @@ impl Condition {
     pub(in crate::producer) fn check(&self, records: &[Record]) -> Result<(), Error> {
         let offset = match &self.expected {
             AppendCondition::EndOffset(offset) => Some(*offset),
+            AppendCondition::NewIds => None,
             AppendCondition::KeyOffset { key, offset } => {
                 check_key_len(key)?;
                 if !records.iter().any(|record| record.key.as_ref() == Some(key)) {

@@ -27,7 +27,7 @@ use crate::retry::{Backoff, Jitter};
 use super::SendIfError;
 
 /// Longest pause while the partition changes its leader.
-const LEADERLESS_PAUSE_MAX: Duration = Duration::from_millis(200);
+pub(super) const LEADERLESS_PAUSE_MAX: Duration = Duration::from_millis(200);
 
 /// An event for a [`ConditionalProducer`]. Except for the first and the last, each is the result of an [`Action`].
 #[derive(Debug, Clone)]
@@ -268,11 +268,11 @@ impl Append {
     }
 }
 
-fn is_replica_gone(code: ErrorCode) -> bool {
+pub(super) fn is_replica_gone(code: ErrorCode) -> bool {
     matches!(code, ErrorCode::UnknownTopic | ErrorCode::UnknownPartition)
 }
 
-fn is_leader_change(error: &Error) -> bool {
+pub(super) fn is_leader_change(error: &Error) -> bool {
     use ErrorCode::{FencedLeaderEpoch, LeadershipLost, NotEnoughReplicas, NotLeader};
     matches!(error, Error::NoLeader { .. })
         || matches!(error.code(), Some(NotLeader | FencedLeaderEpoch | LeadershipLost | NotEnoughReplicas))

@@ -2,12 +2,15 @@
 //!
 //! ```text
 //! Producer::send_if ─► Condition (partition) ─► pool (producer id) ─► machine (retries) ─► attempt (one stream each)
+//! Producer::send_once ─► id_queue (partition) ─► id_sender (batches, retries) ─► attempt
 //! ```
 //! Conditional batches share neither producer ids nor streams with ordinary ones, so a conflict fails no other send.
 
 mod attempt;
 mod condition;
 mod error;
+mod id_queue;
+mod id_sender;
 pub mod machine;
 mod placement;
 mod pool;
@@ -17,5 +20,7 @@ mod tests;
 pub(super) use attempt::ConditionalBatch;
 pub use condition::Condition;
 pub use error::SendIfError;
+pub(super) use id_queue::{IdCall, IdCallReply};
+pub(super) use id_sender::IdLanes;
 pub(super) use placement::{KeyPlacement, relied_on};
 pub(super) use pool::ConditionalAppends;

@@ -16,7 +16,7 @@ use crate::retry::{Backoff, Jitter};
 /// Conditional appends that one producer has in flight to one partition. Further ones wait.
 const IN_FLIGHT_MAX: usize = 32;
 /// With this many partitions, the ids of the idle ones are dropped. They may belong to deleted topics.
-const PARTITIONS_MAX: usize = 16 * 1024;
+pub(super) const PARTITIONS_MAX: usize = 16 * 1024;
 
 /// One producer's conditional appends.
 #[derive(Debug, Default)]
@@ -42,6 +42,7 @@ pub(super) struct Lease {
 }
 
 /// Counts an append as running until it is dropped.
+#[derive(Debug)]
 pub(in crate::producer) struct RunningAppend {
     number: u64,
     running: watch::Sender<BTreeSet<u64>>,

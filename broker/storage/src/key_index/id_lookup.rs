@@ -1,0 +1,309 @@
+//! Finds the first record of each of many ids. The ids share one scan of the tail, one open of each run, and one read of each frame.
+//!
+//! The search runs in rounds. A round takes each id's next candidate from the index, and confirms it in the log. Only an id whose
+//! candidate was removed, aborted or a collision needs another round.
+
+use std::ops::ControlFlow;
+
+use bytes::Bytes;
+use quire_protocol::aborted::AbortedTransactions;
+use quire_protocol::batch;
+use quire_protocol::ids::Offset;
+
+use super::buffer::split_frame;
+use super::lookup::{AttemptError, CANDIDATE_BYTES_MIN, Snapshot};
+use super::run::{Entry, RunReader};
+use super::{HashSeed, KeyIndex, KeyLookupError};
+use crate::error::ReadError;
+use crate::reader::{LogReader, Residency};
+
+/// The size of the bitmap with which the scan of the tail passes over most entries.
+const FILTER_BITS: usize = 1 << 15;
+
+/// One attempt, on a snapshot of the index.
+struct IdLookup<'a> {
+    log: &'a LogReader,
+    ids: &'a [Bytes],
+    snapshot: Snapshot<Selection>,
+    last_stable_offset: Offset,
+    found: Vec<Option<Offset>>,
+    /// The work that false candidates may still cause (bytes).
+    bytes_left: u64,
+}
+
+/// The hash of each id, and the tail's entries with those hashes, sorted.
+struct Selection {
+    hashes: Vec<u64>,
+    tail: Vec<Entry>,
+}
+
+/// An id, by its position in the request, and an offset: where its search continues, or its next candidate.
+#[derive(Debug, Clone, Copy)]
+struct Cursor {
+    id: usize,
+    offset: Offset,
+}
+
+impl LogReader {
+    /// Returns for each id the offset of the first record below `below` that has it. Aborted records are skipped. Blocks on the disk.
+    ///
+    /// # Errors
+    /// As [`LogReader::last_record_of_key`]. The index is also being built while it has runs without ids.
+    pub fn first_offsets_of_ids(
+        &self,
+        ids: &[Bytes],
+        below: Offset,
+    ) -> Result<Vec<Option<Offset>>, KeyLookupError> {
+        self.look_up_in_index(|index| IdLookup::start(self, index, ids, below)?.run())
+    }
+}
+
+impl<'a> IdLookup<'a> {
+    fn start(
+        log: &'a LogReader,
+        index: &KeyIndex,
+        ids: &'a [Bytes],
+        below: Offset,
+    ) -> Result<IdLookup<'a>, AttemptError> {
+        let snapshot = Snapshot::take(log, index, Offset::ZERO..below, |seed, tail| select(seed, tail, ids))?;
+        Ok(IdLookup {
+            log,
+            ids,
+            snapshot,
+            last_stable_offset: log.last_stable_offset(),
+            found: vec![None; ids.len()],
+            bytes_left: index.sizes.lookup_bytes_max,
+        })
+    }
+
+    fn run(mut self) -> Result<Vec<Option<Offset>>, AttemptError> {
+        let offset = self.snapshot.offsets.start;
+        let mut searching: Vec<_> = (0..self.ids.len()).map(|id| Cursor { id, offset }).collect();
+        while !searching.is_empty() {
+            let mut candidates = self.next_candidates(std::mem::take(&mut searching))?;
+            candidates.sort_unstable_by_key(|candidate| candidate.offset);
+
+            let mut rest = &candidates[..];
+            while !rest.is_empty() {
+                let decided = self.confirm_in_frame(rest, &mut searching)?;
+                rest = &rest[decided..];
+            }
+        }
+        Ok(self.found)
+    }
+
+    /// Moves each cursor to its id's next candidate, and drops those that have none.
+    fn next_candidates(&self, mut searching: Vec<Cursor>) -> Result<Vec<Cursor>, AttemptError> {
+        let (Selection { hashes, tail }, shared) = (&self.snapshot.selected, self.log.shared());
+        let mut candidates = Vec::new();
+        // In this order, neighbours often find their block in the reader.
+        searching.sort_unstable_by_key(|cursor| hashes[cursor.id]);
+        for span in &self.snapshot.spans {
+            if searching.iter().all(|cursor| cursor.offset >= span.offsets.end) {
+                continue;
+            }
+            let Some(run) = span.run.as_ref().filter(|run| run.trailer.has_ids) else {
+                return Err(AttemptError::building(span.offsets.start));
+            };
+            let failed = |_| AttemptError::Run(span.offsets.start);
+            let mut reader = RunReader::open(&*shared.disk, &shared.dir, run).map_err(failed)?;
+            for cursor in std::mem::take(&mut searching) {
+                let offsets = cursor.offset.max(span.offsets.start)..span.offsets.end;
+                match reader.first_offset(hashes[cursor.id], &offsets).map_err(failed)? {
+                    Some(offset) => candidates.push(Cursor { offset, ..cursor }),
+                    None => searching.push(cursor),
+                }
+            }
+        }
+
+        for cursor in searching {
+            let from = Entry { hash: hashes[cursor.id], offset: cursor.offset };
+            if let Some(entry) = tail.get(tail.partition_point(|entry| *entry < from))
+                && entry.hash == from.hash
+                && entry.offset < self.snapshot.offsets.end
+            {
+                candidates.push(Cursor { offset: entry.offset, ..cursor });
+            }
+        }
+        Ok(candidates)
+    }
+
+    /// Decides the sorted candidates that lie in the frame of the first, and returns their number. False ones return to `searching`.
+    fn confirm_in_frame(
+        &mut self,
+        candidates: &[Cursor],
+        searching: &mut Vec<Cursor>,
+    ) -> Result<usize, AttemptError> {
+        let first = candidates[0].offset;
+        if self.bytes_left == 0 {
+            return Err(AttemptError::building(first));
+        }
+        let (end, bytes) = self.scan_frame(candidates)?;
+        assert!(end > first, "a scan decides its first candidate");
+
+        let decided = &candidates[..candidates.partition_point(|candidate| candidate.offset < end)];
+        let searched_before = searching.len();
+        let unconfirmed = decided.iter().filter(|candidate| self.found[candidate.id].is_none());
+        searching.extend(unconfirmed.map(|candidate| Cursor { offset: end, ..*candidate }));
+        if searching.len() > searched_before {
+            self.bytes_left = self.bytes_left.saturating_sub(CANDIDATE_BYTES_MIN.max(bytes as u64));
+        }
+        Ok(decided.len())
+    }
+
+    /// Looks for the candidates' ids in the frame of the first candidate. Returns the end of the searched offsets, and the bytes read.
+    fn scan_frame(&mut self, candidates: &[Cursor]) -> Result<(Offset, usize), AttemptError> {
+        let first = candidates[0].offset;
+        let is_stable = first < self.last_stable_offset;
+        let read = match is_stable {
+            true => self.log.read_committed(first, 1, self.last_stable_offset, Residency::Any),
+            false => self
+                .log
+                .read(first, 1, self.snapshot.log_end, Residency::Any)
+                .map(|slice| (slice, Vec::new())),
+        };
+        let (slice, aborted) = match read {
+            Err(ReadError::OutOfRange { log_start, .. }) if first < log_start => return Ok((log_start, 0)),
+            read => read?,
+        };
+        let Some((frame, header, batch)) = slice.frames.first().map(|frames| split_frame(frames)) else {
+            return Ok((slice.next_offset.max(Offset(first.0 + 1)), 0));
+        };
+        if frame.base_offset > first {
+            return Ok((frame.base_offset, slice.bytes));
+        }
+        let end = frame.next_offset().max(Offset(first.0 + 1));
+        if AbortedTransactions::from_iter(aborted).find(&header).is_some() {
+            return Ok((end, slice.bytes));
+        }
+
+        let mut wanted =
+            candidates[..candidates.partition_point(|candidate| candidate.offset < end)].to_vec();
+        wanted.sort_unstable_by_key(|candidate| &self.ids[candidate.id]);
+        let (ids, found, offsets) = (self.ids, &mut self.found, &self.snapshot.offsets);
+        let mut last_found = None;
+        let scanned = batch::scan_indexed_records(&header, batch, |record| {
+            if let Some(id) = record.id
+                && offsets.contains(&record.offset)
+            {
+                let from = wanted.partition_point(|candidate| &ids[candidate.id][..] < id);
+                for candidate in wanted[from..].iter().take_while(|candidate| ids[candidate.id] == id) {
+                    last_found = Some(*found[candidate.id].get_or_insert(record.offset));
+                }
+            }
+            ControlFlow::Continue(())
+        });
+        match last_found {
+            Some(offset) if header.is_transactional && !is_stable => {
+                Err(AttemptError::Lookup(KeyLookupError::Unstable { offset }))
+            }
+            _ => Ok((end, slice.bytes.max(scanned))),
+        }
+    }
+}
+
+fn select(seed: &HashSeed, tail: &[Entry], ids: &[Bytes]) -> Selection {
+    let hashes: Vec<_> = ids.iter().map(|id| seed.hash_id(id)).collect();
+    let place = |hash: u64| (hash as usize % FILTER_BITS / 64, 1u64 << (hash % 64));
+    let mut filter = [0u64; FILTER_BITS / 64];
+    for (word, bit) in hashes.iter().copied().map(place) {
+        filter[word] |= bit;
+    }
+
+    let may_match = |entry: &&Entry| {
+        let (word, bit) = place(entry.hash);
+        filter[word] & bit != 0
+    };
+    let mut tail: Vec<_> = tail.iter().filter(may_match).copied().collect();
+    tail.sort_unstable();
+    Selection { hashes, tail }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+    use std::sync::Arc;
+
+    use quire_protocol::batch::{BatchBuilder, BatchHeader, Compression, Record, TimestampType};
+    use quire_protocol::condition::ID_HEADER;
+    use quire_protocol::ids::{LeaderEpoch, PartitionIndex, Timestamp, TopicId, TopicPartition};
+
+    use super::*;
+    use crate::disk::SimDisk;
+    use crate::key_index::lock;
+    use crate::key_index::run::{Run, RunTrailer};
+    use crate::{AppendContext, JobOptions, Log, LogOptions, NewBatch};
+
+    const RECORDS: u64 = 99;
+    const IDS: u64 = 60;
+
+    /// Record `n` has the id `n % IDS`. Odd records also have that as their key. Most of them are in runs.
+    fn indexed_log() -> Log {
+        let partition = TopicPartition { topic: TopicId([1; 16]), partition: PartitionIndex(0) };
+        let options = LogOptions { has_key_index: true, key_index_run_entries: 16, ..LogOptions::default() };
+        let (mut log, _) =
+            Log::open(Arc::new(SimDisk::new(1)), Path::new("/log"), partition, options).expect("new");
+        for first in (0..RECORDS).step_by(3) {
+            let mut builder = BatchBuilder::new(Compression::None);
+            for number in first..first + 3 {
+                let key = (number % 2 == 1).then(|| id(number % IDS));
+                let record = Record { key, ..Record::default() }.with_header(ID_HEADER, id(number % IDS));
+                builder.push(&record, Timestamp(0)).expect("small");
+            }
+            let bytes = builder.finish().expect("uncompressed");
+            let header = BatchHeader::check(&bytes).expect("built");
+            let mut batches = vec![NewBatch { header, bytes: bytes[..].into() }];
+            let at = AppendContext {
+                leader_epoch: LeaderEpoch(0),
+                now: Timestamp(0),
+                may_set_back: false,
+                high_watermark: Offset::ZERO,
+                timestamp_type: TimestampType::CreateTime,
+            };
+            while let Err(refused) = log.append(batches, at) {
+                batches = refused.batches;
+                log.run_jobs(JobOptions { sync: false });
+            }
+            log.run_jobs(JobOptions { sync: false });
+        }
+        log
+    }
+
+    fn id(number: u64) -> Bytes {
+        number.to_string().into()
+    }
+
+    fn assert_finds_first_records(log: &Log) {
+        let ids: Vec<_> = (0..IDS + 5).rev().map(id).collect();
+        for below in [RECORDS, 30] {
+            let expected =
+                (0..IDS + 5).rev().map(|number| (number < IDS.min(below)).then_some(Offset(number)));
+            let found = log.reader().first_offsets_of_ids(&ids, Offset(below)).expect("indexed");
+            assert_eq!(found, expected.collect::<Vec<_>>());
+        }
+    }
+
+    #[test]
+    fn each_id_is_found_at_its_first_record_with_or_without_a_key() {
+        assert_finds_first_records(&indexed_log());
+    }
+
+    #[test]
+    fn runs_without_ids_serve_keys_and_no_id_until_they_are_rebuilt() {
+        let mut log = indexed_log();
+        let reader = log.reader();
+        let index = reader.shared().key_index().expect("switched on");
+        for run in &mut lock(&index.loaded.get().expect("a job loaded it").contents).runs {
+            *run = Run::new(RunTrailer { has_ids: false, ..run.trailer });
+        }
+        let last = reader.last_record_of_key(b"41", Offset::MAX).expect("indexed");
+        assert_eq!(last.map(|record| record.offset), Some(Offset(41)));
+        let refused = reader.first_offsets_of_ids(&[id(1000)], Offset::MAX);
+        assert!(matches!(refused, Err(KeyLookupError::Building { .. })), "{refused:?}");
+
+        // The report starts an update, as the opening of a log does.
+        index.has_damaged_run.store(true, std::sync::atomic::Ordering::Release);
+        log.run_jobs(JobOptions { sync: false });
+        assert_finds_first_records(&log);
+    }
+}
