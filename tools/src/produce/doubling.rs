@@ -22,13 +22,13 @@ impl Doubling {
         self.unknown += u64::from(is_outcome_unknown);
     }
 
-    /// Returns the warnings that must follow the advice to resume.
-    pub(super) fn warnings(self) -> impl Iterator<Item = String> {
+    /// Returns the warnings that must follow the advice to resume. Records with ids need none.
+    pub(super) fn warnings(self, has_ids: bool) -> impl Iterator<Item = String> {
         let warnings = [
             (self.unknown, "from that line on may be stored: resuming can write them twice"),
             (self.acknowledged, "after it acknowledged too: resuming writes them twice"),
         ];
-        let due = warnings.into_iter().filter(|(records, _)| *records > 0);
+        let due = warnings.into_iter().filter(move |(records, _)| *records > 0 && !has_ids);
         due.map(|(records, warning)| format!("{} {warning}", counted(records, "record")))
     }
 }
@@ -42,11 +42,11 @@ mod tests {
         let mut doubling = Doubling::default();
         doubling.on_ack();
         doubling.on_failure(false);
-        assert_eq!(doubling.warnings().count(), 0);
+        assert_eq!(doubling.warnings(false).count(), 0);
 
         doubling.on_failure(true);
         assert_eq!(
-            doubling.warnings().collect::<Vec<_>>(),
+            doubling.warnings(false).collect::<Vec<_>>(),
             ["1 record from that line on may be stored: resuming can write them twice"]
         );
     }

@@ -9,6 +9,7 @@ mod doubling;
 mod dump;
 mod encoding;
 mod given;
+mod once;
 mod placement;
 mod trace;
 
@@ -23,8 +24,7 @@ use std::time::{Duration, Instant};
 use clap::{Args, ValueEnum};
 use futures_util::FutureExt;
 use quire_client::{
-    Client, Compression, Delivery, PartitionIndex, Producer, ProducerBuilder, Record, RecordMetadata,
-    SendError,
+    Client, Compression, PartitionIndex, Producer, ProducerBuilder, Record, RecordMetadata, SendError,
 };
 use quire_command::advice;
 use quire_command::choice::ClusterChoice;
@@ -51,6 +51,7 @@ use doubling::Doubling;
 use dump::DumpGuard;
 use encoding::RecordEncoder;
 use given::RecordDefaults;
+use once::{OnceArgs, Pending, Repeats, Stored};
 use placement::KeyPlacement;
 use trace::Trace;
 
@@ -76,6 +77,7 @@ Examples:
   quire produce users --file users.csv --input csv --key-column id
   quire produce orders --file orders.json --value-schema registry
   quire produce orders paid --key order-7 --if-key-offset 41
+  quire produce payments --file monday.txt --once monday
   quire consume flights --no-follow --json | quire produce copy --input ndjson
 
 ndjson is one object a line: {\"key\", \"value\", \"timestamp\", \"headers\"}. A value is a string, or any JSON, which is
@@ -124,6 +126,8 @@ pub struct ProduceArgs {
     overwrite_keys: bool,
     #[command(flatten)]
     condition: ConditionArgs,
+    #[command(flatten)]
+    once: OnceArgs,
     /// How batches are compressed
     #[arg(short = 'z', long, alias = "compression-codec", value_enum, default_value_t = CompressionArg::None)]
     compression: CompressionArg,
@@ -378,7 +382,7 @@ struct ProduceRun<'a> {
     trace: Option<Trace>,
     dump_guard: DumpGuard,
     records: mpsc::Receiver<Result<BufferedRecord, InputError>>,
-    outstanding: VecDeque<(u64, Delivery)>,
+    outstanding: VecDeque<(u64, Pending)>,
     enqueued: u64,
     /// The line after the last one enqueued.
     next_line: u64,
@@ -496,12 +500,7 @@ impl<'a> ProduceRun<'a> {
                 failure: self.placement.unknown_failure(&self.args.topic),
             });
         }
-        let topic = &self.args.topic;
-        let enqueued = match partition {
-            Some(partition) => self.producer.enqueue_to(topic, PartitionIndex(partition), record).await,
-            None => self.producer.enqueue(topic, record).await,
-        };
-        match enqueued {
+        match Pending::enqueue(&self.producer, self.args, line, partition, record).await {
             Ok(delivery) => {
                 self.outstanding.push_back((line, delivery));
                 self.next_line = line + 1;
@@ -551,7 +550,12 @@ impl<'a> ProduceRun<'a> {
         let oldest = self.outstanding.front().map(|(line, _)| *line);
         let line = oldest.into_iter().chain(self.account.resume.failed_line).min().unwrap_or(self.next_line);
         let resume = self.args.file.is_some().then(|| format!("; resume with --from-line {line}"));
-        let warnings = self.account.resume.doubling.warnings().map(|warning| format!("; {warning}"));
+        let warnings = self
+            .account
+            .resume
+            .doubling
+            .warnings(self.args.once.is_given())
+            .map(|warning| format!("; {warning}"));
         format!("interrupted{unknown}{}{}", resume.unwrap_or_default(), warnings.collect::<String>())
     }
 
@@ -563,9 +567,10 @@ impl<'a> ProduceRun<'a> {
         }
     }
 
-    fn on_delivery(&mut self, line: u64, arrived: Result<RecordMetadata, SendError>) {
+    fn on_delivery(&mut self, line: u64, arrived: Result<Stored, SendError>) {
         match arrived {
-            Ok(metadata) => self.account.record_ack(&metadata),
+            Ok(Stored::Now(metadata)) => self.account.record_ack(&metadata),
+            Ok(Stored::Before(first)) => self.account.repeats.add(&first),
             Err(error) => self.account.record_failure(DeliveryFailure { line, error }),
         }
         let (records, started) = (self.account.records, self.started);
@@ -582,9 +587,7 @@ fn in_flight_notice(records: u64) -> String {
 }
 
 /// Waits for the oldest delivery, or forever if there is none. Cancel safe.
-async fn next_delivery(
-    outstanding: &mut VecDeque<(u64, Delivery)>,
-) -> (u64, Result<RecordMetadata, SendError>) {
+async fn next_delivery(outstanding: &mut VecDeque<(u64, Pending)>) -> (u64, Result<Stored, SendError>) {
     let Some((line, delivery)) = outstanding.front_mut() else { return std::future::pending().await };
     let arrived = (*line, delivery.await);
     outstanding.pop_front();
@@ -638,6 +641,7 @@ fn record_size(input: &InputRecord) -> usize {
 struct Summary {
     records: u64,
     partitions: BTreeMap<u32, PartitionSummary>,
+    repeats: Repeats,
     resume: ResumePoint,
     failed: Option<DeliveryFailure>,
 }
@@ -691,7 +695,8 @@ impl Summary {
 
     /// Prints the summary. `had_input` is false if the input had no records.
     fn print(&self, args: &ProduceArgs, took: Duration, had_input: bool) -> Result<(), Failure> {
-        if args.output.json {
+        self.repeats.print(args)?;
+        if args.output.json || (self.records == 0 && !self.repeats.is_empty()) {
             return self.partitions.values().try_for_each(output::print_json);
         }
         if self.records == 0 {
@@ -758,6 +763,9 @@ impl ResumePoint {
             StopReason::UnknownPartition { line, failure } => (line, failure),
             StopReason::Interrupted => return Failure::failed("interrupted"),
         };
+        if args.once.is_given() && skipping.is_empty() {
+            return failure.hint(once::REPEAT_ADVICE);
+        }
         let failure = if line == 1 && self.acknowledged == 0 && skipping.is_empty() {
             failure
         } else {
@@ -766,7 +774,7 @@ impl ResumePoint {
                 "{acknowledged} before it acknowledged; resume with --from-line {line}{skipping}"
             ))
         };
-        self.doubling.warnings().fold(failure, Failure::hint)
+        self.doubling.warnings(args.once.is_given()).fold(failure, Failure::hint)
     }
 }
 

@@ -64,3 +64,26 @@ fn the_end_of_a_partition_is_compared_without_an_index() {
         assert!(run(line, 1).1.contains("quire topic alter t --config key.index.enable=true"));
     }
 }
+
+#[test]
+fn a_repeated_run_with_ids_stores_only_the_missing_lines() {
+    let dev = Dev::start();
+    let run = |line: &str, code| dev.home.output(&words(line), code);
+    run("topic create t --partitions 1 --config key.index.enable=true", 0);
+    dev.home.run_with_stdin(&words("produce t --once monday"), "a\na\n");
+    let again = dev.home.run_with_stdin(&words("produce t --once monday"), "a\na\nb\n");
+    assert!(again.contains("2 records already stored") && again.contains("1 record acknowledged"), "{again}");
+
+    run("produce t c --once single", 0);
+    let repeat: Value =
+        serde_json::from_str(&run("produce t c --once single --json", 0).0).expect("one object");
+    assert_eq!(
+        repeat,
+        json!({"topic": "t", "partition": 0, "repeats": 1, "base_offset": 3, "last_offset": 3})
+    );
+    assert_eq!(run("consume t", 0).0, "a\na\nb\nc\n");
+
+    run("produce t c --once single --partition 0", 2);
+    run("topic create plain", 0);
+    assert!(run("produce plain c --once single", 1).1.contains("key.index.enable=true"));
+}

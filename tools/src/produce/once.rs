@@ -1,0 +1,127 @@
+//! `quire produce --once`: gives each record an id, so that a repeated run stores no record twice.
+
+use std::collections::BTreeMap;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+
+use clap::Args;
+use clap::builder::NonEmptyStringValueParser;
+use futures_util::FutureExt;
+use quire_client::{
+    Delivery, OnceDelivery, PartitionIndex, Producer, Record, RecordMetadata, SendError, SentOnce,
+};
+use quire_command::failure::Failure;
+use quire_command::output::{self, counted, thousands};
+use serde_json::json;
+
+use super::ProduceArgs;
+
+pub(super) const REPEAT_ADVICE: &str =
+    "run the command again with the same lines: --once stores no line twice";
+
+#[derive(Debug, Args)]
+pub(super) struct OnceArgs {
+    /// Store each record at most once, however often the command runs: the only record gets this id, and line N of an input the id
+    /// ID:N. The topic needs a key index
+    #[arg(long, value_name = "ID", value_parser = NonEmptyStringValueParser::new())]
+    #[arg(conflicts_with_all = ["partition", "keep_partitions", "if_offset", "if_key_offset"])]
+    once: Option<String>,
+}
+
+/// The future result of an enqueued record, with or without an id.
+pub(super) enum Pending {
+    Plain(Delivery),
+    Once(OnceDelivery),
+}
+
+pub(super) enum Stored {
+    Now(RecordMetadata),
+    /// The partition had the record's id.
+    Before(SentOnce),
+}
+
+/// The records whose ids were stored before, by partition.
+#[derive(Default)]
+pub(super) struct Repeats(BTreeMap<u32, PartitionRepeats>);
+
+struct PartitionRepeats {
+    records: u64,
+    base_offset: u64,
+    last_offset: u64,
+}
+
+impl OnceArgs {
+    pub(super) fn is_given(&self) -> bool {
+        self.once.is_some()
+    }
+}
+
+impl Pending {
+    pub(super) async fn enqueue(
+        producer: &Producer,
+        args: &ProduceArgs,
+        line: u64,
+        partition: Option<u32>,
+        record: Record,
+    ) -> Result<Pending, SendError> {
+        let topic = &args.topic;
+        match (&args.once.once, partition) {
+            (Some(id), _) => {
+                let id =
+                    if args.command_line_value().is_some() { id.clone() } else { format!("{id}:{line}") };
+                producer.enqueue_once(topic, id, record).await.map(Pending::Once)
+            }
+            (None, Some(partition)) => {
+                producer.enqueue_to(topic, PartitionIndex(partition), record).await.map(Pending::Plain)
+            }
+            (None, None) => producer.enqueue(topic, record).await.map(Pending::Plain),
+        }
+    }
+}
+
+impl Future for Pending {
+    type Output = Result<Stored, SendError>;
+
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        match self.get_mut() {
+            Pending::Plain(delivery) => delivery.poll_unpin(context).map_ok(Stored::Now),
+            Pending::Once(delivery) => delivery.poll_unpin(context).map_ok(|sent| match sent.appended {
+                Some(appended) => Stored::Now(appended),
+                None => Stored::Before(sent),
+            }),
+        }
+    }
+}
+
+impl Repeats {
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(super) fn add(&mut self, first: &SentOnce) {
+        let offset = first.offset.0;
+        let none = PartitionRepeats { records: 0, base_offset: offset, last_offset: offset };
+        let repeats = self.0.entry(first.partition.0).or_insert(none);
+        repeats.records += 1;
+        repeats.base_offset = repeats.base_offset.min(offset);
+        repeats.last_offset = repeats.last_offset.max(offset);
+    }
+
+    pub(super) fn print(&self, args: &ProduceArgs) -> Result<(), Failure> {
+        for (partition, &PartitionRepeats { records, base_offset, last_offset }) in &self.0 {
+            let topic = &args.topic;
+            if args.output.json {
+                output::print_json(&json!({
+                    "topic": topic, "partition": partition, "repeats": records, "base_offset": base_offset, "last_offset": last_offset
+                }))?;
+            } else {
+                let (records, first, last) =
+                    (counted(records, "record"), thousands(base_offset), thousands(last_offset));
+                output::print(&format!(
+                    "{topic}   {records} already stored   partition {partition}, offsets {first} to {last}\n"
+                ))?;
+            }
+        }
+        Ok(())
+    }
+}
