@@ -6,9 +6,11 @@
 //! cargo run -p quire-client --features json --example orders -- bill
 //! quire get invoices order-7
 //! ```
+//! In place of `place 100`, `accept shop.db 100` writes the orders into an outbox in SQLite, and `relay shop.db` sends them.
 
 mod billing;
 mod events;
+mod outbox;
 mod placing;
 
 use std::time::Duration;
@@ -25,6 +27,10 @@ async fn main() -> anyhow::Result<()> {
             let count = count.parse().context("COUNT is the number of orders")?;
             placing::place_orders(&connect().await?, count).await
         }
+        ["accept", database, count] => {
+            outbox::accept_orders(database.as_ref(), count.parse().context("COUNT is the number of orders")?)
+        }
+        ["relay", database] => outbox::relay(&connect().await?, database.as_ref()).await,
         ["bill"] => {
             let mut terminate = signal(SignalKind::terminate())?;
             let pool = billing::start_pool(&connect().await?).await?;
@@ -41,7 +47,9 @@ async fn main() -> anyhow::Result<()> {
             );
             Ok(())
         }
-        _ => bail!("usage: orders place COUNT | orders bill"),
+        _ => bail!(
+            "usage: orders place COUNT | orders accept DATABASE COUNT | orders relay DATABASE | orders bill"
+        ),
     }
 }
 

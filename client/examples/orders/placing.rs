@@ -38,7 +38,7 @@ async fn complete_order(client: &Client, producer: &Producer, number: u64) -> an
 }
 
 /// Plays the customer: adds items, and then checks out. Returns `None` for an order that is checked out.
-fn next_event(order_number: u64, events: &[Event]) -> Option<Event> {
+pub fn next_event(order_number: u64, events: &[Event]) -> Option<Event> {
     let version = events.last().map_or(1, |last| last.version + 1);
     let change = match events.last() {
         Some(Event { change: Change::CheckedOut, .. }) => return None,

@@ -102,3 +102,44 @@ async fn bill_under_faults(folder: &Path) -> Result<()> {
     }
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_outbox_stores_each_event_once_and_in_order_while_its_relay_is_killed() -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let checked = relay_under_kills(folder.path()).await;
+    checked.with_context(|| std::fs::read_to_string(folder.path().join("service.err")).unwrap_or_default())
+}
+
+async fn relay_under_kills(folder: &Path) -> Result<()> {
+    const ORDERS: u64 = 640;
+    let broker = quire_testing::TestBroker::start().await;
+    broker.create_topic(NewTopic::new("orders").partitions(3).config("key.index.enable", "true")).await;
+    broker.profile().save(&folder.join("profile.toml"))?;
+    let (client, path) = (broker.client(), folder.join("shop.db"));
+    let database = path.to_str().context("a path in UTF-8")?;
+    ServiceProcess::start(PROGRAM, folder, &["accept", database, &ORDERS.to_string()])?
+        .wait_for_success()
+        .await?;
+    let start_relay = || ServiceProcess::start(PROGRAM, folder, &["relay", database]);
+
+    // While the test holds the write lock, a relay sends its first rows and cannot delete them. The kill strikes in between.
+    let lock = rusqlite::Connection::open(&path)?;
+    lock.execute_batch("BEGIN IMMEDIATE")?;
+    let relay = start_relay()?;
+    wait_for_records(client, "orders", 1).await?;
+    drop((relay, lock));
+
+    // These kills strike anywhere.
+    for round in 1..=4 {
+        let _relay = start_relay()?;
+        wait_for_records(client, "orders", round * ORDERS).await?;
+    }
+    start_relay()?.wait_for_success().await?;
+
+    let values = values_by_key(client, "orders").await?;
+    ensure!(values.len() as u64 == ORDERS, "the topic has {} keys", values.len());
+    for (order, events) in values {
+        ensure!(events.iter().map(|event| &event["version"]).eq(&[1, 2, 3, 4, 5]), "{order}: {events:?}");
+    }
+    Ok(())
+}
