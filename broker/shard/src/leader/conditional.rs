@@ -73,7 +73,11 @@ enum Group {
     /// The task has the bytes of the group's batches.
     LookingUp { number: u64, log_end: Offset },
     /// `written` has an entry for each batch that is left of the group, and is not empty.
-    Deciding { offsets: Result<KeyOffsets, RequestError>, id_offsets: IdOffsets, written: VecDeque<Written> },
+    Deciding {
+        offsets: Result<KeyOffsets, RequestError>,
+        id_offsets: Box<IdOffsets>,
+        written: VecDeque<Written>,
+    },
 }
 
 impl ConditionalBatch {
@@ -118,8 +122,11 @@ impl ConditionalQueue {
             self.waiting.range(..count).filter_map(ConditionalBatch::key).cloned().collect_set();
         if keys.is_empty() && !self.waiting.range(..count).any(ConditionalBatch::needs_new_ids) {
             let written = vec![Written::default(); count].into();
-            self.group =
-                Group::Deciding { offsets: Ok(KeyOffsets::new()), id_offsets: Ok(BTreeMap::new()), written };
+            self.group = Group::Deciding {
+                offsets: Ok(KeyOffsets::new()),
+                id_offsets: Box::new(Ok(BTreeMap::new())),
+                written,
+            };
             return true;
         }
         let take = |next: &mut ConditionalBatch| WaitingBatch {
@@ -183,7 +190,7 @@ impl ConditionalQueue {
         };
         self.group = match offsets {
             Ok(_) if has_grown => Group::None,
-            offsets => Group::Deciding { offsets, id_offsets: done.id_offsets, written },
+            offsets => Group::Deciding { offsets, id_offsets: Box::new(done.id_offsets), written },
         };
         damage
     }
@@ -220,7 +227,7 @@ impl ConditionalQueue {
         {
             let placed = |(key, delta)| (key, Ok(Some(Offset(base.0 + delta))));
             offsets.extend(keys.into_iter().map(placed));
-            if let Ok(id_offsets) = id_offsets
+            if let Ok(id_offsets) = &mut **id_offsets
                 && !written.is_empty()
             {
                 // The new record replaces an earlier one of its id, which retention may have deleted since the lookup.
