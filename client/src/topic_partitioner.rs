@@ -26,7 +26,7 @@ pub struct TopicPartitioner {
 
 impl Client {
     /// Returns the topic's partitioner, for a write. It needs any permission on the topic. If the brokers have not checked the topic's
-    /// older records yet, it makes them begin, and waits some seconds for the result.
+    /// older records yet, it waits some seconds for the result.
     ///
     /// # Errors
     /// If the topic does not exist, or no broker responds within 30 s.
@@ -39,7 +39,7 @@ impl Client {
         Ok(self.prepare_keys(&topic, None, false).await.unwrap_or_else(|| known.clone()))
     }
 
-    /// Returns what the brokers know of the topic's keys now. Unlike [`Client::topic_partitioner`], it starts no check.
+    /// As [`Client::topic_partitioner`], without the wait.
     ///
     /// # Errors
     /// If the topic does not exist, or no broker responds within 30 s.
@@ -138,8 +138,8 @@ impl TopicPartitioner {
         self.layout.as_ref().map_or(KeyHashes::NONE, |layout| layout.hashes)
     }
 
-    /// Returns whether a producer's word can still decide the hash.
-    pub(crate) fn is_open(&self) -> bool {
+    /// Returns whether the hash that a producer names can still decide the topic's.
+    pub(crate) fn has_several_hashes(&self) -> bool {
         self.partitions > 1 && self.hashes().iter().count() > 1
     }
 }

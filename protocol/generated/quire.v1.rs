@@ -950,6 +950,9 @@ pub struct Position {
     /// Also asks where the records of this range end, and whether some were deleted.
     #[prost(message, optional, tag = "6")]
     pub times: ::core::option::Option<TimeRange>,
+    /// Only clients of 0.2.0 set it. Without the response, they would place every key by murmur2.
+    #[prost(bool, tag = "7")]
+    pub with_key_hashes: bool,
     #[prost(oneof = "position::At", tags = "1, 2, 3, 4, 5")]
     pub at: ::core::option::Option<position::At>,
 }
@@ -1020,6 +1023,20 @@ pub struct PartitionOffset {
     /// With times: whether retention or a trim has deleted records that were not older than the range's start.
     #[prost(bool, tag = "9")]
     pub has_deleted_times: bool,
+    /// With with_key_hashes, once the topic's keys are checked.
+    #[prost(message, optional, tag = "10")]
+    pub key_hashes: ::core::option::Option<KeyHashCounts>,
+}
+/// The topic's TopicKeys, in the form of 0.2.0: how many of so many keys fit murmur2, CRC-32 and FNV-1a.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeyHashCounts {
+    #[prost(uint32, tag = "1")]
+    pub keys: u32,
+    /// By the present partition count.
+    #[prost(uint32, repeated, tag = "2")]
+    pub fitting: ::prost::alloc::vec::Vec<u32>,
+    #[prost(uint32, repeated, tag = "3")]
+    pub fitting_after_growth: ::prost::alloc::vec::Vec<u32>,
 }
 /// A transaction that has records in a partition, and no marker yet.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

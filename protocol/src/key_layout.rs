@@ -35,7 +35,7 @@ pub struct KeyCheck {
     partition: PartitionIndex,
 }
 
-/// The facts by which a client has chosen a key's partitions. A broker that knows others refuses the request.
+/// The facts by which a client has chosen a key's partitions. A broker whose metadata differs refuses the request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Placement {
     /// The topic's partition count.

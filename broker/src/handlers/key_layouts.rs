@@ -34,13 +34,10 @@ pub(crate) async fn name_hash(
     find_visible(caller, name)
 }
 
-/// Returns the topic once its keys are known, or after some seconds. This is a first use of the feature, so it raises the level.
+/// Returns the topic once its keys are known, or after some seconds.
 pub(crate) async fn wait_for_layout(caller: &Caller, name: &str) -> Result<Arc<Topic>> {
     let topic = find_visible(caller, name)?;
-    let layouts = &caller.context.features.key_layouts;
-    if topic.may_have_key_layout() && layouts.enable().await {
-        let _ = timeout(SCAN_WAIT_MAX, layouts.wait_for_scan(topic.id)).await;
-    }
+    let _ = timeout(SCAN_WAIT_MAX, caller.context.features.key_layouts.wait_for_scan(topic.id)).await;
     find_visible(caller, name)
 }
 

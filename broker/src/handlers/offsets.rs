@@ -6,6 +6,7 @@ use futures_util::future::join_all;
 use quire_base::tasks::spawn_blocking;
 use quire_host::clock::{Clock, SystemClock};
 use quire_protocol::frame::FrameHeader;
+use quire_protocol::key_layout::KeyLayout;
 use quire_protocol::transaction::{IsolationLevel, OpenTransaction};
 use quire_protocol::{
     ErrorCode, LeaderEpoch, Offset, PartitionIndex, TimeRange, Timestamp, TopicId, TopicPartition,
@@ -115,6 +116,10 @@ impl<'a> OffsetFinder<'a> {
         let end =
             time_ranges::find_end(self.caller, &partition, times, start, isolation, self.opened_at).await;
         Ok(FoundTimes { end, has_deleted })
+    }
+
+    pub(crate) fn key_layout(&self) -> Option<KeyLayout> {
+        self.caller.image().topic(self.topic)?.key_layout().cloned()
     }
 
     /// Whether the partition may have a later end at a leader that this broker cannot reach.

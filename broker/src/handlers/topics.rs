@@ -46,10 +46,6 @@ pub(crate) async fn create_with_replicas(
     access::authorize(caller, Operation::Create, Resource::Topic(&topic.name))?;
     internal_topics::check(caller, &topic.name, TopicChange::Create)?;
     let validate_only = topic.validate_only;
-    if !validate_only {
-        // A topic that is created afterwards needs no scan of its keys.
-        context.features.key_layouts.enable().await;
-    }
     let topic = CreateTopic { creator: Some(caller.principal.as_str().into()), ..topic };
     let request = match chosen {
         Some(replicas) => Request::CreateTopicOn { topic, replicas },

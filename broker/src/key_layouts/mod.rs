@@ -1,7 +1,7 @@
 //! Keeps the stored [layout](KeyLayout) of each topic true of all its records.
 //!
 //! A leader checks the keys of a batch while it validates the batch. If they rule out a hash, the controller stores that before the leader
-//! appends the batch. That happens at most four times in a topic's life. `scan` checks the records that are older than the layout.
+//! appends the batch. That happens for the first key, and up to three more times. `scan` checks the records that are older than the layout.
 
 mod scan;
 
@@ -40,7 +40,7 @@ pub(crate) struct KeyLayouts {
     unchecked: Mutex<Arc<()>>,
 }
 
-/// What a leader must find out about the keys of one batch.
+/// The check that a leader runs on the keys of one batch.
 #[derive(Debug, Default)]
 pub(crate) enum KeyWatch {
     /// No key can change the layout.
@@ -137,28 +137,16 @@ impl KeyLayouts {
         }
     }
 
-    /// Raises the cluster's level if all brokers can check keys. Returns whether they do.
-    pub(crate) async fn enable(&self) -> bool {
-        let level = Feature::KeyLayouts.level();
-        let image = self.cluster.metadata.image();
-        if image.supports(Feature::KeyLayouts) && image.level() < level {
-            let _ = timeout(
-                OPTIONAL_PROPOSAL_TIME_MAX,
-                self.cluster.metadata.propose(Request::RaiseLevel { level }),
-            )
-            .await;
-        }
-        self.cluster.metadata.image().level() >= level
-    }
-
     /// Returns once the topic's layout is known, or cannot be known.
     pub(crate) async fn wait_for_scan(&self, id: TopicId) {
         let is_scanning = |topic: &Arc<Topic>| topic.may_have_key_layout() && topic.key_layout().is_none();
-        let _ =
-            self.cluster.metadata.changes().wait_for(|image| !image.topic(id).is_some_and(is_scanning)).await;
+        let has_ended = |image: &Arc<Image>| {
+            !image.supports(Feature::KeyLayouts) || !image.topic(id).is_some_and(is_scanning)
+        };
+        let _ = self.cluster.metadata.changes().wait_for(has_ended).await;
     }
 
-    /// Returns whether the controller has taken the report.
+    /// Returns whether the controller has accepted the report.
     async fn report(&self, id: TopicId, report: KeysReport) -> bool {
         self.cluster.metadata.propose(Request::Keys(KeysRequest { id, report })).await.is_ok()
     }

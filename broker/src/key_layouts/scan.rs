@@ -54,7 +54,7 @@ pub(super) async fn run(layouts: Arc<KeyLayouts>, partitions: Partitions, mut st
 
     loop {
         let image = images.borrow_and_update().clone();
-        if image.level() >= Feature::KeyLayouts.level() {
+        if image.supports(Feature::KeyLayouts) {
             let changed = image.topic_changes(&before).filter_map(|change| change.after);
             for topic in changed.filter(|topic| !scanner.unscanned(topic).is_empty()) {
                 if running.insert(topic.id, running.contains_key(&topic.id)).is_none() {
@@ -62,6 +62,9 @@ pub(super) async fn run(layouts: Arc<KeyLayouts>, partitions: Partitions, mut st
                 }
             }
             before = image;
+        } else {
+            // Every topic needs a scan once the last broker is upgraded.
+            before = Arc::default();
         }
 
         tokio::select! {
@@ -93,9 +96,12 @@ impl Scanner {
     async fn scan_topic(&self, id: TopicId) -> TopicId {
         let mut pause = RETRY_PAUSE_MIN;
         loop {
-            let Some(topic) = self.layouts.cluster.metadata.image().topic(id).cloned() else { return id };
+            let image = self.layouts.cluster.metadata.image();
+            let is_supported = image.supports(Feature::KeyLayouts);
+            let Some(topic) = image.topic(id).cloned() else { return id };
+            drop(image);
             let unscanned = self.unscanned(&topic);
-            if unscanned.is_empty() {
+            if unscanned.is_empty() || !is_supported {
                 return id;
             }
 

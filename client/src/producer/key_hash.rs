@@ -29,8 +29,8 @@ pub(super) struct ChosenHashes(Mutex<HashMap<Arc<str>, Arc<ChosenHash>>>);
 pub(super) struct ChosenHash {
     topic: TopicId,
     hash: OnceLock<KeyHash>,
-    /// Whether the topic did not decide the hash, so that another producer may choose differently.
-    is_fallback: AtomicBool,
+    /// Whether no broker has confirmed that the topic decides the hash, so that another producer may choose differently.
+    is_unconfirmed: AtomicBool,
     /// The lock is fair, so the records that wait for the choice keep their order.
     turn: tokio::sync::Mutex<()>,
 }
@@ -44,7 +44,7 @@ impl ChosenHashes {
         let new = Arc::new(ChosenHash {
             topic: topic.id,
             hash: OnceLock::new(),
-            is_fallback: AtomicBool::new(false),
+            is_unconfirmed: AtomicBool::new(false),
             turn: Default::default(),
         });
         all.insert(Arc::clone(&topic.name), Arc::clone(&new));
@@ -80,14 +80,14 @@ impl ProducerInner {
         if let Some(hash) = chosen.get(topic) {
             return hash;
         }
-        let found = Box::pin(self.find_hash(topic, backpressure)).await;
+        let found = Box::pin(self.find_hash(chosen, topic, backpressure)).await;
         if found.is_none() {
             tracing::warn!(
                 topic = %topic.name,
                 "the topic's keys do not decide a partitioner, so this producer uses murmur2; if its other producers use another one, \
                  set the topic's key.partitioner"
             );
-            chosen.is_fallback.store(true, Ordering::Release);
+            chosen.is_unconfirmed.store(true, Ordering::Release);
         }
         *chosen.hash.get_or_init(|| found.unwrap_or_default())
     }
@@ -106,16 +106,21 @@ impl ProducerInner {
         }
 
         let hash = self.choose_hash(&chosen, topic, Backpressure::Wait).await;
-        if chosen.is_fallback.load(Ordering::Acquire)
+        if chosen.is_unconfirmed.load(Ordering::Acquire)
             && Box::pin(self.client.describe_partitioner(&topic.name)).await?.hash() != Some(hash)
         {
             return Err(undecided_error(topic));
         }
-        chosen.is_fallback.store(false, Ordering::Release);
+        chosen.is_unconfirmed.store(false, Ordering::Release);
         Ok(hash)
     }
 
-    async fn find_hash(&self, topic: &TopicMetadata, backpressure: Backpressure) -> Option<KeyHash> {
+    async fn find_hash(
+        &self,
+        chosen: &ChosenHash,
+        topic: &TopicMetadata,
+        backpressure: Backpressure,
+    ) -> Option<KeyHash> {
         let named = match self.options.partitioner {
             Partitioner::KeyHash => topic.partitioner.configured_hash(),
             Partitioner::Hash(hash) => Some(hash),
@@ -124,13 +129,16 @@ impl ProducerInner {
 
         // The cached metadata may be older than another producer's first keys.
         let mut prepared = None;
-        if topic.partitioner.is_open() && self.client.outage().is_none() {
+        if topic.partitioner.has_several_hashes() && self.client.outage().is_none() {
             let time_max =
                 if backpressure == Backpressure::Wait { PREPARE_TIME_MAX } else { QUICK_PREPARE_TIME_MAX };
             let request = self.client.prepare_keys(topic, Some(named.unwrap_or_default()), named.is_none());
             prepared = timeout(time_max, request).await.ok().flatten();
         }
 
+        if named.is_none() && topic.partitioner.has_several_hashes() && prepared.is_none() {
+            chosen.is_unconfirmed.store(true, Ordering::Release);
+        }
         let found = prepared.as_ref().unwrap_or(&topic.partitioner);
         named.or(found.hash())
     }

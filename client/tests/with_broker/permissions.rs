@@ -200,6 +200,7 @@ async fn a_writer_that_may_not_consume_appends_only_with_the_topics_partitioner(
     two.admin.admin().create_topic(topic).await.expect("created");
     two.grant(AclOperation::Produce, "keys").await;
     let by_default = two.guest.producer().build();
+    let by_murmur2 = two.guest.producer().partitioner(Partitioner::Hash(KeyHash::Murmur2)).build();
     let by_crc32 = two.guest.producer().partitioner(Partitioner::Hash(KeyHash::Crc32)).build();
 
     let differs = |key: &String| {
@@ -208,7 +209,7 @@ async fn a_writer_that_may_not_consume_appends_only_with_the_topics_partitioner(
     for key in (0..20).map(|number| format!("key-{number}")).filter(differs) {
         let records = || [Record::new(key.clone(), "v")];
         by_crc32.send_if("keys", records(), Condition::no_record(&key)).await.expect("it holds");
-        let refused = by_default.send_if("keys", records(), Condition::no_record(&key)).await;
+        let refused = by_murmur2.send_if("keys", records(), Condition::no_record(&key)).await;
         assert!(refused.is_err_and(|error| error.to_string().contains("partitioner")), "{key}");
     }
 }

@@ -6,6 +6,7 @@ use quire_command::interface::Interface;
 use quire_command::output;
 use quire_command::replay::newer_values::NewerValues;
 
+use super::once::OnceArgs;
 use super::{Input, ProduceArgs};
 use crate::record_input::InputRecord;
 
@@ -21,9 +22,11 @@ impl DumpGuard {
         Ok(DumpGuard(NewerValues::of(client, &args.topic, Interface::CommandLine).await?))
     }
 
-    pub(super) async fn leaves_out(&mut self, input: &InputRecord) -> Result<bool, Failure> {
+    pub(super) async fn leaves_out(&mut self, input: &InputRecord, once: &OnceArgs) -> Result<bool, Failure> {
         match &mut self.0 {
-            Some(newer) if input.is_dumped => newer.outdates_dumped(&input.record).await,
+            Some(newer) if input.is_dumped => {
+                newer.outdates_dumped(&input.record, |stored| once.has_stored(stored)).await
+            }
             _ => Ok(false),
         }
     }

@@ -487,7 +487,7 @@ impl<'a> ProduceRun<'a> {
     }
 
     async fn enqueue(&mut self, read: BufferedRecord) -> Result<(), StopReason> {
-        let left_out = self.dump_guard.leaves_out(&read.input).await;
+        let left_out = self.dump_guard.leaves_out(&read.input, &self.args.once).await;
         if left_out.map_err(|failure| StopReason::Unchecked(read.input.line, failure))? {
             self.next_line = read.input.line + 1;
             return Ok(());

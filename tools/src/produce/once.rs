@@ -54,6 +54,13 @@ impl OnceArgs {
     pub(super) fn is_given(&self) -> bool {
         self.once.is_some()
     }
+
+    /// Returns whether a run with this id has stored the record, as one of its lines.
+    pub(super) fn has_stored(&self, record: &quire_client::ConsumedRecord) -> bool {
+        let id = record.headers.iter().find(|header| header.key == quire_protocol::condition::ID_HEADER);
+        let line = self.once.as_ref().and_then(|once| id?.value.as_deref()?.strip_prefix(once.as_bytes()));
+        line.is_some_and(|line| line.starts_with(b":"))
+    }
 }
 
 impl Pending {

@@ -32,7 +32,10 @@ fn a_key_is_appended_to_conditionally_and_read() {
     run(&format!("produce t d --key k --if-key-offset none --partition {elsewhere}"), 0);
     assert_eq!(run(&format!("get t k --partition {elsewhere}"), 0).0, "d\n");
 
-    dev.home.run_with_stdin(&words("produce t --input ndjson"), r#"{"key_base64": "//4=", "value": "e"}"#);
+    dev.home.run_with_stdin(
+        &words("produce t --input ndjson --partitioner murmur2"),
+        r#"{"key_base64": "//4=", "value": "e"}"#,
+    );
     assert_eq!(run("get t //4= --base64", 0).0, "e\n");
     assert!(run("get t k! --base64", 2).1.contains("not Base64"));
     assert!(

@@ -198,7 +198,11 @@ impl BatchReceiver<'_> {
             };
             for batch in self.validator.validate(vec![batch]).await? {
                 let batch = batch.map_err(RequestError::from)?;
-                self.appender.store_key_layout(&batch).await?;
+                tokio::select! {
+                    biased;
+                    stored = self.appender.store_key_layout(&batch) => stored?,
+                    () = &mut stop => return Err(RequestError::shutting_down().into()),
+                }
                 self.appender.join_transaction(&batch.header).await?;
                 let trace = self.appender.start_trace(&batch);
                 if self.header.acks != Acks::None {

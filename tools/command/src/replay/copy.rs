@@ -153,10 +153,17 @@ impl Copy {
                 );
                 return Err(Failure::usage(what).hint(advice));
             }
+            (None, Some(_)) if !origin.is_checked() => {
+                return Err(partitioner::unknown_failure(source, &origin).hint(advice));
+            }
             (_, Some(hash)) => Some(hash),
             (Some(hash), None) if destination.fitting_hashes().contains(&hash) => Some(hash),
             _ if !origin.has_keys() && !destination.has_keys() => Some(KeyHash::Murmur2),
             _ if origin.partitions() == self.partitions => None,
+            // No producer of either topic follows a hash that the copy could break.
+            _ if !destination.has_keys() && origin.is_checked() && origin.fitting_hashes().is_empty() => {
+                Some(KeyHash::Murmur2)
+            }
             _ if destination.has_keys() => {
                 return Err(partitioner::unknown_failure(&self.topic, &destination).hint(advice));
             }

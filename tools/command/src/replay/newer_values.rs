@@ -108,13 +108,18 @@ impl NewerValues {
     }
 
     /// Returns whether a load must leave this record of a dump out. The destination is read once, because loaded records have no mark.
+    /// `is_own` accepts the records that an earlier run of this load has stored with their ids.
     ///
     /// # Errors
     /// If the destination cannot be read.
-    pub async fn outdates_dumped(&mut self, record: &Record) -> Result<bool, Failure> {
+    pub async fn outdates_dumped(
+        &mut self,
+        record: &Record,
+        is_own: impl Fn(&ConsumedRecord) -> bool,
+    ) -> Result<bool, Failure> {
         let Some(key) = &record.key else { return Ok(false) };
         if !self.has_read() {
-            self.read(None, |_| false).await?;
+            self.read(None, is_own).await?;
         }
 
         let time = time_of_value(&record.headers, record.timestamp.unwrap_or(Timestamp::NONE));

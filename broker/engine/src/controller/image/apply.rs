@@ -7,6 +7,7 @@ use quire_protocol::topic_config::TopicConfig;
 use quire_protocol::{BrokerId, CollectBTree, PartitionIndex, Timestamp, TopicId, TopicPartition};
 
 use super::archive::ArchiveChange;
+use super::features::Feature;
 use super::mirrors::MirrorChange;
 use super::origin::Origin;
 use super::records::Record;
@@ -80,7 +81,7 @@ impl Image {
                     topic.add_partitions(partitions)
                 });
             }
-            Record::TopicKeysChanged { id, keys } => {
+            Record::TopicKeysChanged { id, keys, .. } => {
                 return self.change_topic(*id, |topic| {
                     topic.keys = topic.may_have_key_layout().then(|| Arc::clone(keys));
                     Ok(())
@@ -207,6 +208,10 @@ impl Image {
             known.is_some_and(|known| is_new_directory(known.directory, broker.directory));
         self.brokers.insert(broker.id, broker.clone());
         self.next_broker = self.next_broker.max(BrokerId(broker.id.0.saturating_add(1)));
+        if broker.level < Feature::KeyLayouts.level() {
+            // A broker that was rolled back appends records without checking their keys.
+            self.change_topics(|topic| topic.keys.is_some(), |topic| topic.keys = None);
+        }
         if has_new_directory {
             self.forget_reported_logs(broker.id);
         }

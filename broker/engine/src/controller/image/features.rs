@@ -22,7 +22,7 @@ pub enum Feature {
     DoubtfulEpochs,
     /// A group's stored starts and losses. An older coordinator would stop at their records.
     GroupLosses,
-    /// The hashes that fit a topic's keys. An older leader would append records without checking their keys.
+    /// The hashes that fit a topic's keys. Their use does not raise the level: an older broker's registration removes them.
     KeyLayouts,
 }
 

@@ -31,7 +31,7 @@ impl Topic {
         self.keys.as_ref().filter(|keys| keys.unscanned.is_empty()).map(|keys| &keys.layout)
     }
 
-    /// Whether the brokers can know the topic's keys. They check no record of an internal topic, and none that a mirror copies.
+    /// Whether leaders can check the topic's keys. They check no record of an internal topic, and none that a mirror copies.
     pub fn may_have_key_layout(&self) -> bool {
         !is_internal_topic(&self.name) && self.active_mirror().is_none()
     }

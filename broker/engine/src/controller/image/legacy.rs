@@ -11,7 +11,9 @@ use quire_protocol::{BrokerId, CollectBTree};
 
 use super::events::Event;
 use super::features::Level;
+use super::keys::TopicKeys;
 use super::marks::BrokerMarks;
+use super::records::decode_topic_id;
 use super::records::{DecodeError, Record};
 use super::settings::TopicDefaults;
 use super::{BrokerState, KafkaAddress};
@@ -45,6 +47,12 @@ impl Record {
                 }))
             }
             Record::BrokersMarked { marks, .. } => Some(Addition::BrokersMarked(marks.to_stored())),
+            Record::TopicKeysChanged { id, keys, .. } => {
+                Some(Addition::TopicKeysChanged(stored::TopicKeysChanged {
+                    topic_id: id.0.to_vec(),
+                    keys: Some(keys.to_stored()),
+                }))
+            }
             _ => None,
         }
     }
@@ -72,6 +80,11 @@ impl Record {
             Addition::BrokersMarked(marks) => {
                 Record::BrokersMarked { cluster_id, marks: BrokerMarks::from_stored(marks) }
             }
+            Addition::TopicKeysChanged(record) => Record::TopicKeysChanged {
+                cluster_id,
+                id: decode_topic_id(&record.topic_id)?,
+                keys: Arc::new(TopicKeys::from_stored(record.keys.unwrap_or_default())),
+            },
             Addition::TopicDefaultsChanged(record) => {
                 Record::TopicDefaultsChanged { cluster_id, defaults: TopicDefaults(record.defaults) }
             }

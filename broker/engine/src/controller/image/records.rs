@@ -226,6 +226,8 @@ pub enum Record {
     },
     /// Replaces the facts about a topic's keys.
     TopicKeysChanged {
+        /// The cluster's id, for the body that the previous release reads.
+        cluster_id: Arc<str>,
         /// The topic.
         id: TopicId,
         /// The new facts.
@@ -343,6 +345,7 @@ impl Record {
             | Record::EventStored { cluster_id, .. }
             | Record::EventsDismissed { cluster_id, .. }
             | Record::BrokersMarked { cluster_id, .. }
+            | Record::TopicKeysChanged { cluster_id, .. }
             | Record::TopicDefaultsChanged { cluster_id, .. } => {
                 Body::ClusterCreated(stored::ClusterCreated { cluster_id: cluster_id.to_string() })
             }
@@ -430,10 +433,6 @@ impl Record {
                 broker_id: broker.0,
                 partitions,
                 missing: missing.into_iter().map(|index| index.0).collect(),
-            }),
-            Record::TopicKeysChanged { id, keys } => Body::TopicKeysChanged(stored::TopicKeysChanged {
-                topic_id: id.0.to_vec(),
-                keys: Some(keys.to_stored()),
             }),
             Record::ProducerIdsAllocated { broker, next } => {
                 Body::ProducerIdsAllocated(stored::ProducerIdsAllocated { broker_id: broker.0, next })
@@ -546,10 +545,6 @@ impl Record {
                 broker: BrokerId(record.broker_id),
                 partitions: record.partitions,
                 missing: record.missing.into_iter().map(PartitionIndex).collect_set(),
-            },
-            Body::TopicKeysChanged(record) => Record::TopicKeysChanged {
-                id: decode_topic_id(&record.topic_id)?,
-                keys: Arc::new(TopicKeys::from_stored(record.keys.unwrap_or_default())),
             },
             Body::ProducerIdsAllocated(record) => {
                 Record::ProducerIdsAllocated { broker: BrokerId(record.broker_id), next: record.next }

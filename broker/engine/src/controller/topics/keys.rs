@@ -31,7 +31,7 @@ pub struct KeysRequest {
     pub report: KeysReport,
 }
 
-/// What a broker reports about a topic's keys.
+/// A broker's report about a topic's keys.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum KeysReport {
     /// The topic has no facts, and a leader is ready to scan its records.
@@ -59,8 +59,9 @@ pub struct FoundKeys {
 
 /// Returns the record that gives a new, empty topic its facts.
 pub(super) fn of_new_topic(image: &Image, id: TopicId, name: &str) -> Option<Record> {
-    let is_checked = image.level() >= Feature::KeyLayouts.level() && !is_internal_topic(name);
-    is_checked.then(|| Record::TopicKeysChanged { id, keys: Arc::default() })
+    let is_checked = image.supports(Feature::KeyLayouts) && !is_internal_topic(name);
+    let cluster_id = image.cluster_id.clone()?;
+    is_checked.then(|| Record::TopicKeysChanged { cluster_id, id, keys: Arc::default() })
 }
 
 /// Returns no record if the report changes nothing.
@@ -68,7 +69,7 @@ pub fn decide(image: &Image, now: Timestamp, request: &KeysRequest) -> Option<Re
     let topic = image.replicated_topic(request.id).filter(|topic| topic.may_have_key_layout())?;
     let known = topic.keys.as_deref();
     let mut keys = match (&request.report, known) {
-        (KeysReport::BeginScan, None) if image.level() >= Feature::KeyLayouts.level() => before_scan(topic),
+        (KeysReport::BeginScan, None) if image.supports(Feature::KeyLayouts) => before_scan(topic),
         (KeysReport::Named(hash), Some(known)) => with_named(known.clone(), *hash),
         (KeysReport::Found(found), Some(known)) if found.partitions as usize == topic.partitions.len() => {
             with_found(known.clone(), now, found)
@@ -79,17 +80,26 @@ pub fn decide(image: &Image, now: Timestamp, request: &KeysRequest) -> Option<Re
     if keys.layout.hashes.only().is_some() && keys.unscanned.is_empty() {
         keys.decided_at.get_or_insert(now);
     }
-    (known != Some(&keys)).then(|| Record::TopicKeysChanged { id: topic.id, keys: Arc::new(keys) })
+    let cluster_id = image.cluster_id.clone()?;
+    (known != Some(&keys)).then(|| Record::TopicKeysChanged {
+        cluster_id,
+        id: topic.id,
+        keys: Arc::new(keys),
+    })
 }
 
 /// Every hash fits the keys of a single partition.
 fn before_scan(topic: &Topic) -> TopicKeys {
-    let unscanned =
-        topic.partitions.iter().map(|partition| partition.index).filter(|_| topic.partitions.len() > 1);
-    TopicKeys { unscanned: unscanned.collect_set(), ..TopicKeys::default() }
+    if topic.partitions.len() == 1 {
+        return TopicKeys::default();
+    }
+    TopicKeys {
+        unscanned: topic.partitions.iter().map(|partition| partition.index).collect_set(),
+        ..TopicKeys::default()
+    }
 }
 
-/// A few keys fit several hashes by chance, so a producer's word decides between them. It counts only once the topic has a key.
+/// A few keys fit several hashes by chance, so the hash that a producer names decides between them. It counts only once the topic has a key.
 fn with_named(mut keys: TopicKeys, hash: KeyHash) -> TopicKeys {
     if !keys.unscanned.is_empty() || !keys.layout.hashes.contains(hash) {
         return keys;
@@ -107,7 +117,9 @@ fn with_found(mut keys: TopicKeys, now: Timestamp, found: &FoundKeys) -> TopicKe
     keys.layout.has_keys |= found.has_keys;
     keys.unscanned.retain(|partition| !found.scanned.contains(partition));
 
-    if let Some(named) = keys.named.take_if(|_| found.has_keys) {
+    if found.has_keys
+        && let Some(named) = keys.named.take()
+    {
         keys = with_named(keys, named);
     }
     if keys.layout.hashes.is_empty() {

@@ -50,9 +50,9 @@ fn frozen_image() -> Image {
     cluster.request(Request::SetAuthority { sealed: [7; 3].as_slice().into() });
     cluster.request(Request::RevokeCertificate { serial: [8; 4].as_slice().into() });
 
-    // The release that wrote the file stored no feature levels, no origins and no doubtful epochs.
+    // The release that wrote the file stored no feature levels, no origins, no doubtful epochs and no key layouts.
     let cluster = cluster.with_rewritten_log(|mut record| match record {
-        Record::LevelRaised { .. } => None,
+        Record::LevelRaised { .. } | Record::TopicKeysChanged { .. } => None,
         Record::BrokerRegistered(broker) => {
             Some(Record::BrokerRegistered(Broker { level: Level(0), ..broker }))
         }

@@ -43,7 +43,6 @@ fn found(hashes: u32, scanned: &[u32]) -> FoundKeys {
 
 fn cluster_with_topic() -> (Cluster, TopicId) {
     let mut cluster = Cluster::with_brokers(3, 1);
-    cluster.request(Request::RaiseLevel { level: Level::CURRENT });
     let id = cluster.keyed_topic("t");
     (cluster, id)
 }
@@ -82,17 +81,14 @@ fn a_leader_that_has_missed_a_growth_rules_out_no_hash() {
 }
 
 #[test]
-fn an_older_topic_is_known_once_each_partition_was_scanned() {
-    let mut cluster = Cluster::with_brokers(3, 1);
-    let id = cluster.keyed_topic("t");
+fn a_rollback_removes_the_layout_until_each_partition_was_scanned_again() {
+    let (mut cluster, id) = cluster_with_topic();
+    let rolled_back = RegisterBroker { level: Level::FLOOR, ..cluster.registration(2) };
+    cluster.request(Request::RegisterBroker(rolled_back));
     cluster.report_keys(id, KeysReport::BeginScan);
-    assert_eq!(
-        cluster.image().topic(id).expect("it exists").keys,
-        None,
-        "the cluster can still be rolled back"
-    );
+    assert_eq!(cluster.image().topic(id).expect("it exists").keys, None, "the older broker checks no key");
 
-    cluster.request(Request::RaiseLevel { level: Level::CURRENT });
+    cluster.start_broker(2);
     cluster.report_keys(id, KeysReport::BeginScan);
     cluster.report_keys(id, KeysReport::Found(found(0b110, &[0])));
     cluster.report_keys(id, KeysReport::BeginScan);

@@ -1,9 +1,11 @@
 //! Messages about positions in partitions.
 
+use quire_protocol::key_hash::KeyHash;
+use quire_protocol::key_layout::KeyLayout;
 use quire_protocol::rpc::control::position::At;
 use quire_protocol::rpc::control::{
-    ListOffsetsRequest, ListOffsetsResponse, PartitionOffset, PartitionTransaction, TrimTopicRequest,
-    TrimTopicResponse, TrimmedPartition,
+    KeyHashCounts, ListOffsetsRequest, ListOffsetsResponse, PartitionOffset, PartitionTransaction,
+    TrimTopicRequest, TrimTopicResponse, TrimmedPartition,
 };
 use quire_protocol::transaction::{IsolationLevel, OpenTransaction};
 use quire_protocol::{Offset, PartitionIndex, TimeRange, Timestamp, limits};
@@ -58,6 +60,10 @@ pub(super) async fn list(caller: &Caller, request: ListOffsetsRequest) -> Result
             age_ms,
             times_end: times.end.map(|end| end.0),
             has_deleted_times: times.has_deleted,
+            key_hashes: position
+                .with_key_hashes
+                .then(|| finder.key_layout().as_ref().map(encode_key_counts))
+                .flatten(),
             error: found.err().map(Into::into),
         }
     });
@@ -113,4 +119,13 @@ fn encode_trim_result(partition: u32, start: Result<Offset>) -> TrimmedPartition
         Ok(start) => TrimmedPartition { partition, log_start_offset: start.0, error: None },
         Err(error) => TrimmedPartition { partition, log_start_offset: 0, error: Some(error.into()) },
     }
+}
+
+/// Clients of 0.2.0 expect counts of a sample. These counts make them follow the layout.
+fn encode_key_counts(layout: &KeyLayout) -> KeyHashCounts {
+    const ENOUGH_KEYS: u32 = 64;
+    let keys = if layout.has_keys { ENOUGH_KEYS } else { 0 };
+    let fitting_after_growth = KeyHash::ALL.map(|hash| if layout.hashes.contains(hash) { keys } else { 0 });
+    let fitting = if layout.earlier_counts.is_empty() { fitting_after_growth } else { [0; 3] };
+    KeyHashCounts { keys, fitting: fitting.into(), fitting_after_growth: fitting_after_growth.into() }
 }
