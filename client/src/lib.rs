@@ -236,6 +236,7 @@ pub use consumer::{
 pub use error::{Error, ProfileError};
 pub use group::{Assignor, GroupConsumer, GroupConsumerBuilder, GroupLag, GroupPartition, RecordAcks};
 pub use keys::KeyReader;
+pub use metadata::TopicPartitioner;
 pub use offsets::{PartitionOffset, TimeRangeOffsets};
 pub use pool::{
     Attempt, DeadLetter, HandlerError, PoolError, PoolHandle, PoolStats, WorkerPool, WorkerPoolBuilder,
@@ -255,7 +256,6 @@ pub use replay::{
 };
 pub use retry::Backoff;
 pub use share::{ShareGroupBuilder, ShareStart};
-pub use topic_partitioner::TopicPartitioner;
 pub use transaction::{
     Transaction, TransactionError, TransactionalProducer, TransactionalProducerBuilder, TransformError,
 };

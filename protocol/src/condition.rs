@@ -36,7 +36,7 @@ pub struct ConditionalAttempt {
     /// The high watermark when the batch was first sent; `None` unless an earlier attempt may have been appended.
     /// Such an attempt lies at or after this offset.
     pub first_attempt_at: Option<Offset>,
-    /// The encoded [`Placement`](crate::key_layout::Placement) by which the client placed the key; `None` if the caller named the partition.
+    /// The encoded [`Placement`](crate::key_layout::Placement) by which the client placed the key; `None` for a named partition.
     pub partition_count: Option<NonZeroU32>,
 }
 

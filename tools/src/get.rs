@@ -117,7 +117,8 @@ async fn print_records(
     if last_records.len() > 1 {
         let partitions = Vec::from_iter(last_records.iter().map(|record| record.partition));
         output::note(&format!(
-            "the key has records in the partitions {}, because the topic has grown or its producers disagree; the newest timestamp comes last",
+            "the key has records in the partitions {}, because the topic has grown or its producers disagree; \
+             the newest timestamp comes last",
             output::list(&partitions)
         ));
     }

@@ -1,5 +1,9 @@
 //! The metadata cache: topic ids, partitions and leaders, refreshed when they are old or prove stale.
 
+mod partitioner;
+
+pub use partitioner::TopicPartitioner;
+
 use std::collections::HashMap;
 use std::sync::{Arc, RwLock};
 use std::time::{Duration, Instant};
@@ -16,8 +20,6 @@ use tokio::time::{sleep, timeout};
 use crate::connection::{BrokerChoice, Brokers, Connection, broker_error};
 use crate::error::Error;
 use crate::topic_ids::register_name;
-
-use crate::topic_partitioner::TopicPartitioner;
 
 /// How long a second broker may take to confirm that a topic was deleted or re-created.
 const DELETION_CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);

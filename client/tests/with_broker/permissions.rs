@@ -199,7 +199,6 @@ async fn a_writer_that_may_not_consume_appends_only_with_the_topics_partitioner(
     let topic = NewTopic::new("keys").partitions(6).config("key.index.enable", "true");
     two.admin.admin().create_topic(topic).await.expect("created");
     two.grant(AclOperation::Produce, "keys").await;
-    let by_default = two.guest.producer().build();
     let by_murmur2 = two.guest.producer().partitioner(Partitioner::Hash(KeyHash::Murmur2)).build();
     let by_crc32 = two.guest.producer().partitioner(Partitioner::Hash(KeyHash::Crc32)).build();
 

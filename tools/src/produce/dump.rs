@@ -25,7 +25,11 @@ impl DumpGuard {
     pub(super) async fn leaves_out(&mut self, input: &InputRecord, once: &OnceArgs) -> Result<bool, Failure> {
         match &mut self.0 {
             Some(newer) if input.is_dumped => {
-                newer.outdates_dumped(&input.record, |stored| once.has_stored(stored)).await
+                newer
+                    .outdates_dumped(&input.record, input.original_partition, |stored| {
+                        once.has_stored(stored)
+                    })
+                    .await
             }
             _ => Ok(false),
         }

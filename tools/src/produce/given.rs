@@ -51,6 +51,7 @@ pub(super) fn record_from_value(value: &str) -> InputRecord {
         record: Record { value, ..Record::default() },
         partition: None,
         is_dumped: false,
+        original_partition: None,
         note: None,
     }
 }

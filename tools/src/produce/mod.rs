@@ -760,6 +760,9 @@ impl ResumePoint {
                 }
                 (line, failure)
             }
+            StopReason::UnknownPartition { failure, .. } if args.once.is_given() => {
+                return failure.hint(once::SAME_HASH_ADVICE);
+            }
             StopReason::UnknownPartition { line, failure } => (line, failure),
             StopReason::Interrupted => return Failure::failed("interrupted"),
         };

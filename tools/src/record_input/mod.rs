@@ -47,6 +47,8 @@ pub struct InputRecord {
     pub partition: Option<u32>,
     /// Whether the line has an offset, so that it is the copy of an earlier record.
     pub is_dumped: bool,
+    /// The partition of that earlier record, if the line names it and has a key.
+    pub original_partition: Option<u32>,
     /// A warning about a likely mistake in the input.
     pub note: Option<String>,
 }
@@ -152,7 +154,18 @@ impl RecordInput {
                 let has_partition = self.format == LineFormat::NdjsonWithPartitions;
                 let partition =
                     has_partition.then(|| parse_partition(strip_bom(&self.buffer, self.line))).transpose()?;
-                return Ok(Some(InputRecord { line: self.line, record, partition, is_dumped, note }));
+                let original_partition = match is_dumped && record.key.is_some() {
+                    true => parse_partition(strip_bom(&self.buffer, self.line)).ok(),
+                    false => None,
+                };
+                return Ok(Some(InputRecord {
+                    line: self.line,
+                    record,
+                    partition,
+                    is_dumped,
+                    original_partition,
+                    note,
+                }));
             }
         }
     }

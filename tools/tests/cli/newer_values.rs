@@ -112,3 +112,18 @@ fn the_consoles_copy_keeps_newer_values() {
         assert_eq!(contents(&dev, name), format!("{BEFORE}{copied}"));
     }
 }
+
+#[test]
+fn a_dump_of_a_key_in_two_partitions_ends_with_its_newest_value() {
+    let dev = Dev::start();
+    dev.home.stdout(&words("topic create t --partitions 1 -c cleanup.policy=compact"));
+    let line = |(partition, value, time): (u32, &str, i64)| {
+        format!(
+            "{}\n",
+            json!({ "partition": partition, "offset": 0, "key": "k", "value": value, "timestamp": time })
+        )
+    };
+    let dump = String::from_iter([(0, "new", 2000), (1, "old", 1000)].map(line));
+    dev.home.run_with_stdin(&words("produce t --input ndjson"), dump);
+    assert_eq!(contents(&dev, "t"), "k=new,");
+}

@@ -48,7 +48,8 @@ pub enum Refusal {
     /// More partitions for a topic with a key index.
     #[error(
         "\"{topic}\" has a key index, and with more partitions a key's new records would go to another partition than its old \
-         ones, which reads and conditions would no longer find. To add them anyway, turn the index off first: {}",
+         ones, so conditions on it would be refused, and a repeated id stored again. To add them anyway, \
+         turn the index off first: {}",
         command!("topic alter {} --config key.index.enable=false", topic)
     )]
     PartitionsWithKeyIndex {

@@ -36,6 +36,8 @@ pub struct NewerValues {
     read_at: Option<Instant>,
     /// A key leaves this map when a record of it is copied.
     values: HashMap<Vec<u8>, LastValue>,
+    /// The original partition and the time of each key's last loaded record. A dump lists one partition after the other.
+    loaded: HashMap<Vec<u8>, (u32, Timestamp)>,
     left_out: u64,
 }
 
@@ -67,6 +69,7 @@ impl NewerValues {
             consumer: None,
             read_at: None,
             values: HashMap::new(),
+            loaded: HashMap::new(),
             left_out: 0,
         }))
     }
@@ -115,6 +118,7 @@ impl NewerValues {
     pub async fn outdates_dumped(
         &mut self,
         record: &Record,
+        original_partition: Option<u32>,
         is_own: impl Fn(&ConsumedRecord) -> bool,
     ) -> Result<bool, Failure> {
         let Some(key) = &record.key else { return Ok(false) };
@@ -123,7 +127,22 @@ impl NewerValues {
         }
 
         let time = time_of_value(&record.headers, record.timestamp.unwrap_or(Timestamp::NONE));
-        Ok(self.outdates(key, |last| last.time > time))
+        if self.outdates(key, |last| last.time > time) {
+            return Ok(true);
+        }
+
+        // Only times order a key's values in two partitions of the dump's topic.
+        let Some(partition) = original_partition else { return Ok(false) };
+        if self
+            .loaded
+            .get(&key[..])
+            .is_some_and(|(other, loaded_at)| *other != partition && *loaded_at > time)
+        {
+            self.left_out += 1;
+            return Ok(true);
+        }
+        self.loaded.insert(key.to_vec(), (partition, time));
+        Ok(false)
     }
 
     /// Returns whether the destination lacks something: the source's last value of a key, or a part of a history that it keeps.

@@ -71,7 +71,7 @@ pub fn is_inherited(topic: &TopicDescription, key: &str) -> bool {
 /// Returns the warning for setting `key` to `value`, if that turns on the key index of several partitions.
 pub fn key_index_warning(topic: &TopicDescription, key: &str, value: &str) -> Option<&'static str> {
     (key == KEY_INDEX && value == "true" && topic.partitions.len() > 1).then_some(
-        "a key is looked up in one partition: its records from before partitions were added may not be found",
+        "a condition covers one partition: it is refused for a key that has moved since partitions were added",
     )
 }
 

@@ -103,6 +103,7 @@ impl CsvInput {
                 record,
                 partition: None,
                 is_dumped: false,
+                original_partition: None,
                 note: self.note.take(),
             }));
         }

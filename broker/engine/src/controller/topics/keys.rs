@@ -99,7 +99,7 @@ fn before_scan(topic: &Topic) -> TopicKeys {
     }
 }
 
-/// A few keys fit several hashes by chance, so the hash that a producer names decides between them. It counts only once the topic has a key.
+/// A few keys fit several hashes by chance, so the hash that a producer names decides between them. It counts once the topic has a key.
 fn with_named(mut keys: TopicKeys, hash: KeyHash) -> TopicKeys {
     if !keys.unscanned.is_empty() || !keys.layout.hashes.contains(hash) {
         return keys;
