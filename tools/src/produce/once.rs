@@ -16,7 +16,8 @@ use serde_json::json;
 
 use super::ProduceArgs;
 
-pub(super) const SAME_HASH_ADVICE: &str = "if this repeats an earlier run, name the hash that the topic had then: with another hash, --once stores the lines again";
+pub(super) const SAME_HASH_ADVICE: &str = "if this repeats an earlier run, name the hash that the topic had then: \
+     with another hash, --once stores the lines again";
 pub(super) const REPEAT_ADVICE: &str =
     "run the command again with the same lines: --once stores no line twice";
 

@@ -38,9 +38,7 @@ fn a_key_is_appended_to_conditionally_and_read() {
     );
     assert_eq!(run("get t //4= --base64", 0).0, "e\n");
     assert!(run("get t k! --base64", 2).1.contains("not Base64"));
-    assert!(
-        run("topic alter t --config key.index.enable=true", 0).1.contains("before partitions were added")
-    );
+    assert!(run("topic alter t --config key.index.enable=true", 0).1.contains("since partitions were added"));
 
     assert!(run("produce t v --key k --if-key-offset -1", 2).1.contains("last record, or none"));
     assert!(run("produce t v --if-offset 0", 2).1.contains("--partition N"));
