@@ -127,7 +127,8 @@ test("topics are created, changed, written, trimmed and deleted as the shown com
   await t.test("a key follows partitions that were added elsewhere", async () => {
     await page.goto("/topics/orders/settings");
     await preview(page, { Before: "end" }, "Preview the trim");
-    await cluster.quire("topic", "alter", "orders", "--partitions", "11");
+    // The earlier records named their partition, so no hash fits the topic's keys.
+    await cluster.quire("topic", "alter", "orders", "--partitions", "11", "--config", "key.partitioner=murmur2");
     await page.goto("/topics/orders/produce");
     await page.locator("[name=key]").fill("b");
     await preview(page, {}, "Preview");
