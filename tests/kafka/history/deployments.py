@@ -11,8 +11,8 @@ from .hosts import Hosts
 
 PARTITIONS = 3
 RECORDS_PER_PARTITION = 5
-# librdkafka finds a new topic at its next refresh of the metadata, which is due after five minutes.
-DISCOVERY_SECONDS_MAX = 400
+# A library finds a new topic or partition at its next refresh of the metadata: librdkafka after five minutes, and sarama after ten.
+DISCOVERY_SECONDS_MAX = 700
 # A consumer that waits for its topic is no member, so the brokers cannot show that it has started.
 START_SECONDS = 15
 
