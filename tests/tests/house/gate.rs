@@ -51,7 +51,10 @@ fn the_gate_finds_the_longer_tests_of_the_command_line() {
 /// A renamed test would leave the gate unnoticed.
 #[test]
 fn the_tests_that_the_gate_names_exist() {
-    let files: Vec<_> = [PRODUCT_TESTS, "tools/tests/cli/"].into_iter().flat_map(rust_files).collect();
+    let files: Vec<_> = [PRODUCT_TESTS, "tools/tests/cli/", "client/tests/with_broker/"]
+        .into_iter()
+        .flat_map(rust_files)
+        .collect();
     let script = read(".ci/run");
     let names: Vec<_> =
         script.split("test(=").skip(1).filter_map(|rest| rest.split(')').next()?.split_once("::")).collect();
