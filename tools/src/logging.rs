@@ -35,8 +35,8 @@ fn default_level(cli: &Cli) -> &'static str {
         0 if matches!(cli.command, Command::Dev(_)) => {
             "warn,openraft=off,quinn_udp=error,quire_broker::findings=info"
         }
-        // Commands report retries and failures themselves.
-        0 => "warn,openraft=off,quire_client::retries=off",
+        // Commands report retries, failures and a key in several partitions themselves.
+        0 => "warn,openraft=off,quire_client::retries=off,quire_client::keys=error",
         1 if is_broker => "debug,quinn=info,h2=info,rustls=info,openraft=warn",
         1 => "info,openraft=off",
         2 => "debug,quinn=info,h2=info,rustls=info,openraft=info",

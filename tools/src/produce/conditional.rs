@@ -141,7 +141,8 @@ impl ProduceRun<'_> {
                 Err(Failure::failed(what).hint("split the input, or raise the topic's max.message.bytes"))
             }
             Err(SendIfError::Send(error)) => {
-                Err(DeliveryFailure { line: 1, error }.into_failure(args).context("nothing written"))
+                let failure = DeliveryFailure { line: 1, error }.into_failure(args);
+                Err(advise_flags(failure, args).context("nothing written"))
             }
             Err(error) => Err(Failure::failed(error.to_string()).hint(error.advice())),
         }
@@ -167,6 +168,21 @@ impl ProduceRun<'_> {
             false => Ok(records),
         }
     }
+}
+
+/// The producer refuses a condition outside the key's partition, with advice for programs after the reason. This names flags instead.
+fn advise_flags(failure: Failure, args: &ProduceArgs) -> Failure {
+    let Failure::Error { what, .. } = &failure else { return failure };
+    let Some((reason, advice)) = what.rsplit_once("; ") else { return failure };
+    let hint = match (advice.contains("Condition::"), advice.contains("Partitioner::")) {
+        (true, _) if args.partitioner.is_some() => {
+            "name the partition that counts with --partition N, in place of --partitioner"
+        }
+        (true, _) => "name the partition that counts with --partition N",
+        (_, true) => "leave out --partitioner, or name the partition with --partition N",
+        _ => return failure,
+    };
+    Failure::failed(reason).hint(hint)
 }
 
 /// Returns a lower bound of the bytes that a record takes in a batch.

@@ -1,13 +1,12 @@
 //! Keeps the records of a dump from replacing newer values of their keys.
 
-use quire_client::Client;
+use quire_client::{Client, ConsumedRecord};
 use quire_command::failure::{Exit, Failure};
 use quire_command::interface::Interface;
 use quire_command::output;
 use quire_command::replay::newer_values::NewerValues;
 
-use super::once::OnceArgs;
-use super::{Input, ProduceArgs};
+use super::{Input, ProduceArgs, once};
 use crate::record_input::InputRecord;
 
 /// The default leaves out no record.
@@ -22,14 +21,16 @@ impl DumpGuard {
         Ok(DumpGuard(NewerValues::of(client, &args.topic, Interface::CommandLine).await?))
     }
 
-    pub(super) async fn leaves_out(&mut self, input: &InputRecord, once: &OnceArgs) -> Result<bool, Failure> {
+    pub(super) async fn leaves_out(
+        &mut self,
+        input: &InputRecord,
+        args: &ProduceArgs,
+    ) -> Result<bool, Failure> {
         match &mut self.0 {
             Some(newer) if input.is_dumped => {
-                newer
-                    .outdates_dumped(&input.record, input.original_partition, |stored| {
-                        once.has_stored(stored)
-                    })
-                    .await
+                let id = once::id_of(args, input.line, &input.record);
+                let is_own = |stored: &ConsumedRecord| args.once.has_stored(stored);
+                newer.outdates_dumped(&input.record, input.original_partition, id.as_deref(), is_own).await
             }
             _ => Ok(false),
         }

@@ -13,9 +13,6 @@ use quire_protocol::batch::Header;
 use super::{Input, ProduceArgs};
 use crate::record_input::{InputError, InputRecord};
 
-/// A zero byte and a schema's id precede a registered key or value.
-const ID_PREFIX_LEN: usize = 5;
-
 pub(super) struct RecordEncoder {
     encoders: Vec<PartEncoder>,
     input: Input,
@@ -105,9 +102,7 @@ impl RecordEncoder {
             };
             let is_key = *part == RecordPart::Key;
             let Some(bytes) = (if is_key { &mut record.key } else { &mut record.value }) else { continue };
-            let has_id = part.schema_header_value(&record.headers).is_some()
-                || (bytes.len() >= ID_PREFIX_LEN && bytes[0] == 0);
-            if *is_default && has_id {
+            if *is_default && part.has_schema_id(bytes, &record.headers) {
                 continue;
             }
 

@@ -26,6 +26,10 @@ impl RecordDefaults {
         self.key.is_some()
     }
 
+    pub(super) fn has_header(&self, name: &str) -> bool {
+        self.header.iter().any(|header| header.name == name)
+    }
+
     /// Adds the headers, and the key if the record has none. A tombstone loses its value.
     pub(super) fn apply(&self, mut input: InputRecord) -> InputRecord {
         let record = &mut input.record;

@@ -7,10 +7,12 @@
 mod conditional;
 mod doubling;
 mod dump;
+mod dump_layout;
 mod encoding;
 mod given;
 mod once;
 mod placement;
+mod survey;
 mod trace;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -35,7 +37,7 @@ use quire_command::input_kind::Invocation;
 use quire_command::output::{self, Align, Palette, Table, counted, thousands};
 use quire_command::partitioner::HashArg;
 use quire_command::progress::Progress;
-use quire_command::schema::SchemaArgs;
+use quire_command::schema::{RecordPart, SchemaArgs};
 use quire_command::signals::StopSignals;
 use quire_command::time;
 use quire_protocol::limits;
@@ -243,6 +245,7 @@ impl ProduceArgs {
 /// If a line is invalid or a record is not acknowledged. The error names the line to resume from.
 pub async fn run(choice: &ClusterChoice, args: &ProduceArgs) -> Result<Exit, Failure> {
     let format = args.format()?;
+    args.once.check_headers(&args.given)?;
     let encoder = RecordEncoder::load(choice, args).await?;
     connect::with_client(choice, async |client| produce(client, args, format, encoder).await).await
 }
@@ -259,8 +262,7 @@ async fn produce(
     }
     let producer = client.producer().compression(args.compression.into()).delivery_timeout(DELIVERY_TIMEOUT);
     let placement = KeyPlacement::find(client, args).await?;
-    let mut run =
-        ProduceRun::start(args, format, encoder, producer.partitioner(placement.partitioner()), placement)?;
+    let mut run = ProduceRun::start(args, format, encoder, producer, placement).await?;
     if args.condition.is_given() {
         return run.send_conditionally(client).await;
     }
@@ -330,7 +332,7 @@ enum StopReason {
     /// The topic could not be searched for a newer value of the line's key.
     Unchecked(u64, Failure),
     NotDelivered(DeliveryFailure),
-    /// The line has a key, and the topic's partitioner is unknown.
+    /// The line has a key, and the topic's partitioner is unknown or contradicts the dump's.
     UnknownPartition {
         line: u64,
         failure: Failure,
@@ -399,12 +401,12 @@ struct BufferedRecord {
 }
 
 impl<'a> ProduceRun<'a> {
-    fn start(
+    async fn start(
         args: &'a ProduceArgs,
         format: InputFormat,
         encoder: RecordEncoder,
         mut producer: ProducerBuilder,
-        placement: KeyPlacement,
+        mut placement: KeyPlacement,
     ) -> Result<ProduceRun<'a>, Failure> {
         let (records, progress, stored_bytes_read) = match args.command_line_value() {
             Some(value) => {
@@ -421,7 +423,10 @@ impl<'a> ProduceRun<'a> {
                 if source.stored_bytes.is_some() && !args.condition.is_given() {
                     producer = producer.linger(FILE_LINGER);
                 }
-                let records = match format {
+                // A dump's partitions say nothing about keys that are encoded again.
+                let follows_dump =
+                    placement.depends_on_dump(args) && !encoder.parts().contains(&RecordPart::Key);
+                let mut records = match format {
                     InputFormat::Lines(format) => {
                         let input = RecordInput::new(source.name.clone(), format, source.reader)
                             .with_invocation(invocation)
@@ -434,12 +439,19 @@ impl<'a> ProduceRun<'a> {
                         read_ahead(input, source.name, args, encoder)
                     }
                 };
+                if follows_dump {
+                    let layout = match source.stored_bytes {
+                        Some(_) => survey::of_file(args).await?,
+                        None => survey::of_pipe(&mut records).await,
+                    };
+                    placement.follow_dump(layout, args)?;
+                }
                 (records, Progress::for_input(source.stored_bytes), source.stored_bytes_read)
             }
         };
         Ok(ProduceRun {
             args,
-            producer: producer.build(),
+            producer: producer.partitioner(placement.partitioner()).build(),
             placement,
             enqueued: 0,
             records,
@@ -487,19 +499,14 @@ impl<'a> ProduceRun<'a> {
     }
 
     async fn enqueue(&mut self, read: BufferedRecord) -> Result<(), StopReason> {
-        let left_out = self.dump_guard.leaves_out(&read.input, &self.args.once).await;
+        let left_out = self.dump_guard.leaves_out(&read.input, self.args).await;
         if left_out.map_err(|failure| StopReason::Unchecked(read.input.line, failure))? {
             self.next_line = read.input.line + 1;
             return Ok(());
         }
-        let partition = self.args.partition.or(read.input.partition);
+        let partition = self.placement.place(&read.input, self.args);
         let (line, record) = self.complete_record(read);
-        if record.key.is_some() && self.placement.is_unknown() {
-            return Err(StopReason::UnknownPartition {
-                line,
-                failure: self.placement.unknown_failure(&self.args.topic),
-            });
-        }
+        let partition = partition.map_err(|failure| StopReason::UnknownPartition { line, failure })?;
         match Pending::enqueue(&self.producer, self.args, line, partition, record).await {
             Ok(delivery) => {
                 self.outstanding.push_back((line, delivery));

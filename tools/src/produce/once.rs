@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
+use bytes::Bytes;
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use futures_util::FutureExt;
@@ -12,9 +13,12 @@ use quire_client::{
 };
 use quire_command::failure::Failure;
 use quire_command::output::{self, counted, thousands};
+use quire_command::replay::newer_values::id_in;
+use quire_protocol::condition::ID_HEADER;
 use serde_json::json;
 
 use super::ProduceArgs;
+use super::given::RecordDefaults;
 
 pub(super) const SAME_HASH_ADVICE: &str = "if this repeats an earlier run, name the hash that the topic had then: \
      with another hash, --once stores the lines again";
@@ -24,7 +28,7 @@ pub(super) const REPEAT_ADVICE: &str =
 #[derive(Debug, Args)]
 pub(super) struct OnceArgs {
     /// Store each record at most once, however often the command runs: the only record gets this id, and line N of an input the id
-    /// ID:N. The topic needs a key index
+    /// ID:N, unless it has the header quire.id. The topic needs a key index
     #[arg(long, value_name = "ID", value_parser = NonEmptyStringValueParser::new())]
     #[arg(conflicts_with_all = ["partition", "keep_partitions", "if_offset", "if_key_offset"])]
     once: Option<String>,
@@ -57,12 +61,32 @@ impl OnceArgs {
         self.once.is_some()
     }
 
+    /// Rejects one id for all records, because only the first of them would be stored.
+    pub(super) fn check_headers(&self, given: &RecordDefaults) -> Result<(), Failure> {
+        if self.is_given() && given.has_header(ID_HEADER) {
+            return Err(Failure::usage(format!(
+                "--once and --header {ID_HEADER} both name the records' ids"
+            ))
+            .hint("leave out that header"));
+        }
+        Ok(())
+    }
+
     /// Returns whether a run with this id has stored the record, as one of its lines.
     pub(super) fn has_stored(&self, record: &quire_client::ConsumedRecord) -> bool {
-        let id = record.headers.iter().find(|header| header.key == quire_protocol::condition::ID_HEADER);
-        let line = self.once.as_ref().and_then(|once| id?.value.as_deref()?.strip_prefix(once.as_bytes()));
+        let line = self.once.as_ref().and_then(|once| id_in(&record.headers)?.strip_prefix(once.as_bytes()));
         line.is_some_and(|line| line.starts_with(b":"))
     }
+}
+
+/// Returns the record's id, or `None` without `--once`. A record keeps its own id, so that a repeat of its first send finds it.
+pub(super) fn id_of(args: &ProduceArgs, line: u64, record: &Record) -> Option<Bytes> {
+    let once = args.once.once.as_ref()?;
+    Some(match id_in(&record.headers) {
+        Some(own) => own.clone(),
+        None if args.command_line_value().is_some() => once.clone().into(),
+        None => format!("{once}:{line}").into(),
+    })
 }
 
 impl Pending {
@@ -74,12 +98,8 @@ impl Pending {
         record: Record,
     ) -> Result<Pending, SendError> {
         let topic = &args.topic;
-        match (&args.once.once, partition) {
-            (Some(id), _) => {
-                let id =
-                    if args.command_line_value().is_some() { id.clone() } else { format!("{id}:{line}") };
-                producer.enqueue_once(topic, id, record).await.map(Pending::Once)
-            }
+        match (id_of(args, line, &record), partition) {
+            (Some(id), _) => producer.enqueue_once(topic, id, record).await.map(Pending::Once),
             (None, Some(partition)) => {
                 producer.enqueue_to(topic, PartitionIndex(partition), record).await.map(Pending::Plain)
             }

@@ -127,3 +127,39 @@ fn a_dump_of_a_key_in_two_partitions_ends_with_its_newest_value() {
     dev.home.run_with_stdin(&words("produce t --input ndjson"), dump);
     assert_eq!(contents(&dev, "t"), "k=new,");
 }
+
+#[test]
+fn a_different_value_of_the_same_millisecond_counts_as_newer() {
+    let dev = Dev::start();
+    dev.home.stdout(&words("topic create s --partitions 1 -c cleanup.policy=compact"));
+    write(&dev, "s", &[("a", Some("2"), 5), ("a", Some("1"), 5), ("a", Some("2"), 5)]);
+
+    let dump = dev.home.stdout(&words("consume s --json -n 2"));
+    dev.home.quire(&words("produce s --input ndjson")).write_stdin(dump).assert().code(1);
+    dev.home.output(&words("replay s --flat-out --into s --from 1 --until 2"), 1);
+    assert_eq!(contents(&dev, "s"), "a=2,a=1,a=2,a=2,");
+
+    // The source's last value is in the destination, so nothing is missing.
+    dev.home.stdout(&words("replay s --flat-out --into s --from 1 --until 3"));
+    assert_eq!(contents(&dev, "s"), "a=2,a=1,a=2,a=2,a=2,");
+}
+
+#[test]
+fn a_dump_that_is_loaded_once_keeps_its_ids_and_can_be_repeated() {
+    let dev = Dev::start();
+    dev.home.stdout(&words("topic create t copy --partitions 1 -c key.index.enable=true"));
+    let lines = String::from_iter(
+        ["1", "2", "3"].map(|value| format!("{}\n", json!({ "key": "a", "value": value, "timestamp": 5 }))),
+    );
+    dev.home.run_with_stdin(&words("produce t --input ndjson --once first"), lines.clone());
+
+    for count in ["2", "3", "3"] {
+        let dump = dev.home.stdout(&["consume", "t", "--json", "-n", count]);
+        dev.home.run_with_stdin(&words("produce copy --input ndjson --once load"), dump);
+    }
+    dev.home.run_with_stdin(&words("produce copy --input ndjson --once first"), lines);
+    let stored = dev.home.stdout(&["consume", "copy", "--format", "%s %h,"]);
+    assert_eq!(stored, "1 quire.id=first:1,2 quire.id=first:2,3 quire.id=first:3,");
+
+    dev.home.expect_failure(&words("produce copy --once load --header quire.id=same"), 2);
+}

@@ -2,8 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use quire_test_support::block_until;
+
 use crate::dev_console::{Browser, read_all};
-use crate::support::{Dev, numbered, words};
+use crate::support::{Dev, numbered, path, text, words};
 
 const KEYS: u32 = 30;
 
@@ -119,4 +121,80 @@ fn a_copy_asks_if_its_source_and_destination_disagree() {
     assert!(refusal.contains("crc32") && refusal.contains("--partitioner"), "{refusal}");
     dev.home.stdout(&words("replay source --flat-out --into copy --partitioner crc32"));
     assert!(places(&dev, "copy").is_superset(&places(&dev, "source")));
+}
+
+/// Creates the topic `source`, whose keys follow CRC-32, and returns its dump.
+fn dump_of_crc32_keys(dev: &Dev) -> String {
+    dev.create_topic("source", "6");
+    dev.home.run_with_stdin(&words("produce source --key-separator = --partitioner crc32"), keyed("value"));
+    dev.home.stdout(&words("consume source --json"))
+}
+
+#[test]
+fn a_dump_gives_a_new_topic_its_hash_and_asks_if_the_topic_has_another() {
+    let dev = Dev::start();
+    let dump = dump_of_crc32_keys(&dev);
+    let file = dev.home.file("dump.ndjson", &dump);
+    for (way, flags, input) in
+        [("pipe", String::new(), dump.as_str()), ("file", format!(" --file {}", path(&file)), "")]
+    {
+        let load = |topic: &str, more: &str, code: i32| {
+            let line = format!("produce {topic} --input ndjson{flags}{more}");
+            text(&dev.home.quire(&words(&line)).write_stdin(input).assert().code(code).get_output().stderr)
+        };
+
+        for partitions in ["6", "4"] {
+            let topic = format!("{way}-{partitions}");
+            dev.create_topic(&topic, partitions);
+            assert!(load(&topic, "", 0).contains("placed by crc32"));
+            assert!(dev.home.stdout(&["topic", "describe", &topic]).contains("partitioner crc32"));
+            load(&topic, "", 0);
+        }
+        assert_eq!(places(&dev, &format!("{way}-6")), places(&dev, "source"));
+
+        dev.create_topic(way, "6");
+        dev.home.stdout(&["produce", way, "--key", "test", "value"]);
+        let refusal = load(way, "", 2);
+        assert!(refusal.contains("crc32") && refusal.contains("--partitioner"), "{refusal}");
+        assert_eq!(places(&dev, way).len(), 1);
+        load(way, " --partitioner crc32", 0);
+        assert!(places(&dev, way).is_superset(&places(&dev, "source")));
+    }
+}
+
+#[test]
+fn an_open_pipe_is_loaded_and_its_later_records_are_checked() {
+    let dev = Dev::start();
+    let dump = dump_of_crc32_keys(&dev);
+    dev.create_topic("copy", "6");
+    dev.home.stdout(&words("produce copy --key test value"));
+
+    let mut load = dev.home.spawn(&words("produce copy --input ndjson"));
+    load.write(b"{\"partition\":0,\"offset\":0,\"value\":\"first\"}\n");
+    block_until("the first record is written", || places(&dev, "copy").len() == 2);
+    load.write(dump.as_bytes());
+    let ended = load.end();
+    assert_eq!(ended.status.code(), Some(2), "{}", text(&ended.stderr));
+}
+
+#[test]
+fn commands_explain_a_key_in_several_partitions_in_their_own_words() {
+    let dev = Dev::start();
+    dev.home.stdout(&words("topic create t one --partitions 6 --config key.index.enable=true"));
+    for partition in ["1", "2"] {
+        dev.home.stdout(&["produce", "t", "value", "--key", "k", "--partition", partition]);
+    }
+    let (_, notes) = dev.home.output(&words("get t k --history"), 0);
+    assert!(!notes.contains("WARN") && notes.matches("has records in").count() == 1, "{notes}");
+
+    let hashes = [quire_client::KeyHash::Murmur2, quire_client::KeyHash::Crc32];
+    let mut keys = (0..KEYS).map(|number| format!("key-{number}"));
+    let moved =
+        keys.find(|key| hashes[0].partition(key.as_bytes(), 6) != hashes[1].partition(key.as_bytes(), 6));
+    dev.home.run_with_stdin(&words("produce one --key-separator ="), keyed("value"));
+    for (topic, key) in [("t", "k"), ("one", &moved.expect("the hashes differ"))] {
+        let line = format!("produce {topic} value --key {key} --if-key-offset 0 --partitioner crc32");
+        let refusal = dev.home.expect_failure(&words(&line), 1);
+        assert!(refusal.contains("--partition N") && !refusal.contains("::"), "{refusal}");
+    }
 }

@@ -220,7 +220,7 @@ fn plain_values_for_a_topic_with_a_schema_are_encoded_or_refused() {
 }
 
 #[test]
-fn the_console_warns_of_plain_text_for_a_topic_with_a_schema() {
+fn the_console_encodes_or_refuses_a_value_for_a_topic_with_a_schema() {
     let (url, _requests) = start_registry();
     let home = Home::new();
     let login = [
@@ -233,10 +233,18 @@ fn the_console_warns_of_plain_text_for_a_topic_with_a_schema() {
     dev.create_topic("t", "1");
 
     let browser = Browser::sign_in(&dev);
-    for (form, warnings) in [("topic=t&key=k&value=v", 1), ("topic=t&key=k&tombstone=true", 0)] {
-        let preview = read_all(browser.send("POST", "/changes/produce-record", form));
-        assert_eq!(preview.matches("The registry has a schema for").count(), warnings, "{preview}");
+    let preview = |form: &str| read_all(browser.send("POST", "/changes/produce-record", form));
+    let refusal = preview("topic=t&key=k&value=v");
+    assert!(refusal.contains("the value does not fit its schema"), "{refusal}");
+    let encoded = preview(&format!("topic=t&key=k&value={ANN}"));
+    assert_eq!(encoded.matches("is encoded with").count(), 1, "{encoded}");
+
+    for fields in ["value=v", &format!("value={ANN}"), "value=v&plain=true", "tombstone=true"] {
+        read_all(browser.confirm("produce-record", &format!("topic=t&key=k&{fields}")));
     }
+    let stored = dev.home.json(&words("consume t --json"));
+    let values = Vec::from_iter(stored.iter().map(|record| record["value"].clone()));
+    assert_eq!(values, [json!("\0\0\0\0\x07\x02\x06ann"), json!("v"), Value::Null]);
 }
 
 #[test]

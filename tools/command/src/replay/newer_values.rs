@@ -1,17 +1,21 @@
 //! Keeps a copy from replacing a key's newer value, in a topic whose readers take a key's last record as its state.
 //!
 //! The timestamps decide which value is newer. A copy has the time of its first original, which its headers name. Two records of one
-//! source partition are compared by their offsets, because they often have the same timestamp.
+//! source partition are compared by their offsets, because they often have the same timestamp. Other records with the same time have no
+//! known order, so the destination's value counts as newer if it differs.
 //!
-//! Once a record of a key is copied, the key's later records follow it, so that the key ends as it does in the source.
+//! Once a later record of a key is copied, the key's later records follow it, so that the key ends as it does in the source.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap, HashSet};
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use quire_client::{
     Client, Compression, ConsumeError, ConsumedRecord, Consumer, ErrorCode, Header, IsolationLevel, Offset,
     PartitionIndex, Record, Timestamp,
 };
+use quire_protocol::condition::ID_HEADER;
 
 use super::copied::{Origin, origin_in};
 use super::copy::{Copy, TIMESTAMP_HEADER};
@@ -34,10 +38,12 @@ pub struct NewerValues {
     /// `None` before the first read.
     consumer: Option<Consumer>,
     read_at: Option<Instant>,
-    /// A key leaves this map when a record of it is copied.
+    /// A key leaves this map when a later record of it is copied.
     values: HashMap<Vec<u8>, LastValue>,
     /// The original partition and the time of each key's last loaded record. A dump lists one partition after the other.
     loaded: HashMap<Vec<u8>, (u32, Timestamp)>,
+    /// The digest of each record's key and id. Only a load that sends its records once collects them.
+    ids: Option<HashSet<u64>>,
     left_out: u64,
 }
 
@@ -46,7 +52,32 @@ struct LastValue {
     time: Timestamp,
     /// The original, if this value is a copy from the replayed topic.
     origin: Option<Origin>,
+    digest: u64,
+    /// The digest of its key and id.
+    id: Option<u64>,
     has_left_out: bool,
+}
+
+/// A copy's place in relation to its key's last value in the destination.
+enum Order {
+    /// The copy is older, or it is different and has no known order.
+    Outdated,
+    /// The copy has the same time and value. That does not show that the source's next records are newer.
+    Equal,
+    /// The copy is that record, or a later one.
+    Current,
+}
+
+impl LastValue {
+    fn order_by_time(&self, time: Timestamp, value: Option<&[u8]>) -> Order {
+        if time > self.time {
+            Order::Current
+        } else if time == self.time && digest(value) == self.digest {
+            Order::Equal
+        } else {
+            Order::Outdated
+        }
+    }
 }
 
 impl NewerValues {
@@ -70,6 +101,7 @@ impl NewerValues {
             read_at: None,
             values: HashMap::new(),
             loaded: HashMap::new(),
+            ids: None,
             left_out: 0,
         }))
     }
@@ -104,14 +136,17 @@ impl NewerValues {
         Ok(self.outdates(key, |last| match last.origin {
             // The timestamp tells a later record from one of an earlier topic with the same name.
             Some(origin) if origin.partition == record.partition => {
-                origin.offset > record.offset.0 && origin.timestamp >= record.timestamp
+                let is_outdated = origin.offset > record.offset.0 && origin.timestamp >= record.timestamp;
+                if is_outdated { Order::Outdated } else { Order::Current }
             }
-            _ => last.time > time_of_value(&record.headers, record.timestamp),
+            _ => {
+                last.order_by_time(time_of_value(&record.headers, record.timestamp), record.value.as_deref())
+            }
         }))
     }
 
     /// Returns whether a load must leave this record of a dump out. The destination is read once, because loaded records have no mark.
-    /// `is_own` accepts the records that an earlier run of this load has stored with their ids.
+    /// `id` is given if the record is sent once. `is_own` accepts the records to which an earlier run of this load has given ids.
     ///
     /// # Errors
     /// If the destination cannot be read.
@@ -119,15 +154,23 @@ impl NewerValues {
         &mut self,
         record: &Record,
         original_partition: Option<u32>,
+        id: Option<&[u8]>,
         is_own: impl Fn(&ConsumedRecord) -> bool,
     ) -> Result<bool, Failure> {
         let Some(key) = &record.key else { return Ok(false) };
         if !self.has_read() {
+            self.ids = id.is_some().then(HashSet::new);
             self.read(None, is_own).await?;
         }
 
         let time = time_of_value(&record.headers, record.timestamp.unwrap_or(Timestamp::NONE));
-        if self.outdates(key, |last| last.time > time) {
+        let id = id.map(|id| digest((&key[..], id)));
+        if self.ids.as_ref().zip(id).is_some_and(|(ids, id)| ids.contains(&id)) {
+            // A repeat stores nothing. If it repeats the key's last value, the dump's next records are newer.
+            if self.values.get(&key[..]).is_some_and(|last| last.id == id) {
+                self.values.remove(&key[..]);
+            }
+        } else if self.outdates(key, |last| last.order_by_time(time, record.value.as_deref())) {
             return Ok(true);
         }
 
@@ -162,15 +205,20 @@ impl NewerValues {
         })
     }
 
-    fn outdates(&mut self, key: &[u8], is_newer: impl FnOnce(&LastValue) -> bool) -> bool {
+    fn outdates(&mut self, key: &[u8], order: impl FnOnce(&LastValue) -> Order) -> bool {
         let Some(last) = self.values.get_mut(key) else { return false };
-        if !is_newer(last) {
-            self.values.remove(key);
-            return false;
+        match order(last) {
+            Order::Outdated => {
+                last.has_left_out = true;
+                self.left_out += 1;
+                return true;
+            }
+            Order::Equal => last.has_left_out = false,
+            Order::Current => {
+                self.values.remove(key);
+            }
         }
-        last.has_left_out = true;
-        self.left_out += 1;
-        true
+        false
     }
 
     async fn read(
@@ -215,6 +263,9 @@ impl NewerValues {
         loop {
             match consumer.catch_up(BATCH_RECORDS_MAX).await {
                 Ok(Some(batch)) => {
+                    if let Some(ids) = &mut self.ids {
+                        ids.extend(batch.iter().filter_map(id_digest));
+                    }
                     batch.iter().filter(|record| !is_own(record)).for_each(|record| self.add(record, source))
                 }
                 Ok(None) => break,
@@ -232,6 +283,8 @@ impl NewerValues {
             partition: record.partition,
             time: time_of_value(&record.headers, record.timestamp),
             origin: source.and_then(|source| origin_in(source, record)),
+            digest: digest(record.value.as_deref()),
+            id: id_digest(record),
             has_left_out: false,
         };
         match self.values.get_mut(key) {
@@ -268,6 +321,22 @@ pub async fn enqueue_unless_outdated(
         return Ok(copy.skip_outdated(&record).await?);
     }
     Ok(copy.enqueue(record, compression).await?)
+}
+
+/// Returns the id of a record that was sent once.
+pub fn id_in(headers: &[Header]) -> Option<&Bytes> {
+    headers.iter().rfind(|header| header.key == ID_HEADER)?.value.as_ref().filter(|id| !id.is_empty())
+}
+
+fn id_digest(record: &ConsumedRecord) -> Option<u64> {
+    Some(digest((record.key.as_deref()?, &id_in(&record.headers)?[..])))
+}
+
+/// Stands for bytes that would take too much memory.
+fn digest(bytes: impl Hash) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    bytes.hash(&mut hasher);
+    hasher.finish()
 }
 
 /// Returns the time at which a value was first written. Each replay appends its headers, so the first of them counts.

@@ -64,7 +64,8 @@ impl SchemaArgs {
         let cache = self.registry(choice)?.map(|registry| Arc::new(SchemaCache::new(registry)));
         Ok(Decoder {
             key: self.part_decoder(RecordPart::Key, topic, cache.clone()).await?,
-            value: self.part_decoder(RecordPart::Value, topic, cache).await?,
+            value: self.part_decoder(RecordPart::Value, topic, cache.clone()).await?,
+            cache,
             flags: self.given_flags(),
         })
     }
@@ -109,6 +110,16 @@ impl SchemaArgs {
             return Ok(None);
         }
         let Some(registry) = self.registry(choice)? else { return Ok(None) };
+        self.subject_encoder(&registry, topic, part, is_id_in_header).await
+    }
+
+    pub(super) async fn subject_encoder(
+        &self,
+        registry: &Registry,
+        topic: &str,
+        part: RecordPart,
+        is_id_in_header: bool,
+    ) -> Result<Option<Encoder>, Failure> {
         if !registry
             .has_subject(part.subject(topic))
             .await
@@ -117,7 +128,7 @@ impl SchemaArgs {
             return Ok(None);
         }
         let lookup = SchemaLookup::Subject { name: part.subject(topic), version: None };
-        Ok(Some(self.registered_encoder(&registry, topic, part, &lookup, is_id_in_header).await?))
+        Ok(Some(self.registered_encoder(registry, topic, part, &lookup, is_id_in_header).await?))
     }
 
     async fn registered_encoder(

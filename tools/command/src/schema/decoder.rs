@@ -1,24 +1,24 @@
 //! Decodes the keys and values of consumed records to JSON.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use quire_client::ConsumedRecord;
 use quire_schema::{DataError, Decoded, Framed, Primitive, Schema, SchemaId};
 use serde::ser::{Error, Serialize, SerializeMap, Serializer};
 use serde_json::value::RawValue;
 
-use super::RecordPart;
 use super::cache::{CacheKey, CachedSchema, SchemaCache};
 use super::registry::RegistryError;
-
-const WARNING_WAIT_MAX: Duration = Duration::from_secs(2);
+use super::{Encoder, RecordPart, SchemaArgs};
+use crate::failure::Failure;
 
 /// Decodes records. Clones share their cached schemas. The default decodes nothing.
 #[derive(Debug, Clone, Default)]
 pub struct Decoder {
     pub(super) key: PartDecoder,
     pub(super) value: PartDecoder,
+    /// `None` without a registry.
+    pub(super) cache: Option<Arc<SchemaCache>>,
     pub(super) flags: Vec<(&'static str, String)>,
 }
 
@@ -106,12 +106,18 @@ impl Decoder {
         &self.flags
     }
 
-    /// Returns whether the registry has a schema for a topic's keys or values. A slow or failing registry has none.
-    pub async fn has_subject(&self, topic: &str, part: RecordPart) -> bool {
-        let decoder = if part == RecordPart::Key { &self.key } else { &self.value };
-        let PartDecoder::Registry(cache) = decoder else { return false };
-        tokio::time::timeout(WARNING_WAIT_MAX, cache.registry.has_subject(part.subject(topic))).await
-            == Ok(Ok(true))
+    /// As [`SchemaArgs::default_encoder`] without flags, with this decoder's registry.
+    ///
+    /// # Errors
+    /// As [`SchemaArgs::default_encoder`].
+    pub async fn default_encoder(&self, topic: &str, part: RecordPart) -> Result<Option<Encoder>, Failure> {
+        let Some(cache) = &self.cache else { return Ok(None) };
+        SchemaArgs::default().subject_encoder(&cache.registry, topic, part, false).await
+    }
+
+    /// Returns whether a registry is set.
+    pub fn has_registry(&self) -> bool {
+        self.cache.is_some()
     }
 
     /// Returns whether a registry or a schema is set.

@@ -53,7 +53,14 @@ impl RecordPart {
         }
     }
 
-    /// Returns the value of the last such header.
+    /// Returns whether a key or value has a schema's id, before its bytes or in a header. It is then encoded already.
+    pub fn has_schema_id(self, bytes: &[u8], headers: &[Header]) -> bool {
+        // A zero byte and the id precede a registered key or value.
+        const ID_PREFIX_LEN: usize = 5;
+        self.schema_header_value(headers).is_some() || (bytes.len() >= ID_PREFIX_LEN && bytes[0] == 0)
+    }
+
+    /// Returns the value of the last [`RecordPart::schema_header`].
     pub fn schema_header_value(self, headers: &[Header]) -> Option<&[u8]> {
         headers.iter().rfind(|header| header.key == self.schema_header())?.value.as_deref()
     }

@@ -5,22 +5,19 @@ use std::time::Duration;
 
 use axum::extract::{Path, State};
 use bytes::Bytes;
-use maud::{Html, html};
+use maud::html;
 use quire_client::TopicDescription;
 use quire_client::acl::{Operation, ResourceType};
 use quire_client::{PartitionIndex, Position, Record, SendError};
-use quire_command::advice;
 use quire_command::choice::ClusterChoice;
 use quire_command::failure::Failure;
 use quire_command::flags::HeaderArg;
 use quire_command::output;
-use quire_command::output::advise;
 use quire_command::partitioner;
 use quire_command::schema::RecordPart;
 use quire_command::time;
 use quire_command::topic::settings::setting_of;
 use quire_protocol::batch::{BatchBuilder, Compression, Header};
-use quire_protocol::command;
 use quire_protocol::is_internal_topic;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -37,6 +34,7 @@ use crate::view::{self, Page, PageError, Section};
 /// A larger record reaches the command through a pipe, because Linux limits an argument to 128 KiB.
 const ARGUMENT_BYTES_MAX: usize = 64 * 1024;
 const PREVIEW_CHARS_MAX: usize = 600;
+const PLAIN_LABEL: &str = "Write the text as it is, without the topic's schema";
 const METADATA_TIMEOUT: Duration = Duration::from_secs(2);
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(15);
 
@@ -50,6 +48,8 @@ pub struct ProduceRecord {
     headers: String,
     partition: Option<u32>,
     tombstone: bool,
+    /// Whether the topic's schemas are ignored.
+    plain: bool,
     /// The key's partition, as the preview has found it.
     key_partition: Option<u32>,
 }
@@ -69,8 +69,8 @@ pub async fn page(State(context): State<Arc<Context>>, Path(name): Path<String>)
         (view::field("Value", html! { textarea name="value" rows="12" spellcheck="false" autofocus {} }))
         label.check { input type="checkbox" name="tombstone" value="true"; "Tombstone: a record without a value" }
         (view::field("Headers, one NAME=VALUE a line", html! { textarea name="headers" rows="3" spellcheck="false" {} }))
-        @if context.options.decoder.is_active() {
-            p.muted { "This form writes the text as it is. " code { (advice!("produce --value-schema")) } " encodes JSON with a schema." }
+        @if context.options.decoder.has_registry() {
+            label.check { input type="checkbox" name="plain" value="true"; (PLAIN_LABEL) }
         }
         button.primary { "Preview" }
     };
@@ -121,6 +121,31 @@ impl ProduceRecord {
         })
     }
 
+    /// Encodes the key and the value with the topic's registered schemas, as `quire produce` does. Also returns the encoded parts.
+    async fn encoded_record(&self, context: &Context) -> Result<(Record, Vec<RecordPart>), Failure> {
+        let (mut record, mut parts) = (self.record()?, Vec::new());
+        let advice = format!("to write it anyway, check “{PLAIN_LABEL}”");
+        for (part, bytes) in [(RecordPart::Key, &mut record.key), (RecordPart::Value, &mut record.value)] {
+            let Some(bytes) = bytes else { continue };
+            if self.plain || part.has_schema_id(bytes, &record.headers) {
+                continue;
+            }
+
+            let name = part.name();
+            let found = context.options.decoder.default_encoder(&self.topic, part).await;
+            let found = found.map_err(|failure| {
+                failure.context(&format!("the {name} may need the topic's schema")).hint(&advice)
+            })?;
+            let Some(encoder) = found else { continue };
+            let encoded = encoder.encode(str::from_utf8(bytes).expect("a form has only text"));
+            *bytes = encoded.map_err(|error| {
+                Failure::usage(format!("the {name} does not fit its schema: {error}")).hint(&advice)
+            })?;
+            parts.push(part);
+        }
+        Ok((record, parts))
+    }
+
     fn command(&self, choice: &ClusterChoice) -> Result<CommandLine, Failure> {
         let (value, headers) = (self.typed_value()?, self.parsed_headers()?);
         let command = CommandLine::new(choice, "produce").argument(&self.topic);
@@ -149,8 +174,9 @@ impl Change for ProduceRecord {
     const PATH: &'static str = "/changes/produce-record";
 
     async fn preview(&mut self, context: &Arc<Context>) -> Result<Preview, Failure> {
-        let record = self.record()?;
+        let typed = self.record()?;
         let topic = lookup::describe(context, &self.topic).await?;
+        let (record, encoded_parts) = self.encoded_record(context).await?;
         check_size(&topic, &record)?;
         let partitions = topic.partitions.len() as u32;
         if let Some(partition) =
@@ -173,8 +199,9 @@ impl Change for ProduceRecord {
         self.key_partition =
             hash.zip(record.key.as_ref()).map(|(hash, key)| hash.partition(key, partitions).0);
         let effect = html! {
-            @if record.key.is_some() { (warn_of_schema(context, &self.topic, RecordPart::Key).await) }
-            @if record.value.is_some() { (warn_of_schema(context, &self.topic, RecordPart::Value).await) }
+            @for part in &encoded_parts {
+                p.muted { "The " (part.name()) " is encoded with the registry's schema " (view::text(&part.subject(&self.topic))) "." }
+            }
             dl.draft {
                 dt { "Partition" }
                 dd { @match (self.partition.or(self.key_partition), hash) {
@@ -183,9 +210,9 @@ impl Change for ProduceRecord {
                     (None, _) => span.muted { "any" },
                 } }
                 dt { "Key" }
-                dd { @match &record.key { Some(key) => code { (view::line(key, PREVIEW_CHARS_MAX)) }, None => span.muted { "none" } } }
+                dd { @match &typed.key { Some(key) => code { (view::line(key, PREVIEW_CHARS_MAX)) }, None => span.muted { "none" } } }
                 dt { "Value" }
-                dd { @match &record.value {
+                dd { @match &typed.value {
                     Some(value) if value.is_empty() => span.muted { "empty, which is not a tombstone" },
                     Some(value) => {
                         pre { code { (view::lines(value, PREVIEW_CHARS_MAX)) } }
@@ -199,14 +226,19 @@ impl Change for ProduceRecord {
                 }
             }
         };
+        let decoder = &context.options.decoder;
+        let registry = match encoded_parts.is_empty() {
+            true => decoder.has_registry().then_some("none"),
+            false => decoder
+                .flags()
+                .iter()
+                .find(|(flag, _)| *flag == "--schema-registry")
+                .map(|(_, url)| url.as_str()),
+        };
         Ok(Preview {
             title: format!("Produce a record to {}?", self.topic),
             effect,
-            // The form writes plain text, which the command would encode.
-            command: Some(
-                self.command(&context.options.choice)?
-                    .optional("--schema-registry", context.options.decoder.is_active().then_some("none")),
-            ),
+            command: Some(self.command(&context.options.choice)?.optional("--schema-registry", registry)),
             confirmation: if self.tombstone {
                 Confirmation::Destructive("Produce")
             } else {
@@ -216,7 +248,7 @@ impl Change for ProduceRecord {
     }
 
     async fn apply(self, context: &Arc<Context>) -> Result<Outcome, Failure> {
-        let record = self.record()?;
+        let (record, _) = self.encoded_record(context).await?;
         refresh_cached_topic(context, &self.topic).await?;
         let producer = context.client.producer().delivery_timeout(DELIVERY_TIMEOUT).build();
         let sent = match self.partition.or(self.key_partition) {
@@ -232,17 +264,6 @@ impl Change for ProduceRecord {
             sent.partition
         ))
         .at(address::record(&self.topic, sent.partition.0, sent.offset.0)))
-    }
-}
-
-async fn warn_of_schema(context: &Context, topic: &str, part: RecordPart) -> Html {
-    html! {
-        @if context.options.decoder.has_subject(topic, part).await {
-            p.notice.warning {
-                "The registry has a schema for " (view::text(&part.subject(topic))) ", so consumers may fail on this plain text. "
-                code { (advise(command!("produce").option(&format!("--{}-schema", part.name()), "registry"))) } " encodes it."
-            }
-        }
     }
 }
 
