@@ -15,7 +15,7 @@ use quire_storage::{KeyLookupError, KeyRecords};
 use tokio::time::timeout;
 
 use super::access::{self, Operation};
-use super::authorized::ReadablePartition;
+use super::authorized::{AuthorizedPartition, ReadablePartition};
 use super::caller::Caller;
 use super::leadership;
 use super::reading::readable_end;
@@ -144,9 +144,11 @@ impl ReadablePartition<'_> {
         let _ = timeout(TRANSACTION_WAIT_MAX, waiting).await;
         if stable_end() > offset { Ok(()) } else { Err(KeyLookupError::Unstable { offset }.into()) }
     }
+}
 
+impl<P> AuthorizedPartition<'_, P> {
     /// Runs a lookup on a blocking thread, within the caller's limit of concurrent lookups.
-    async fn run_lookup<T: Send + 'static>(
+    pub(super) async fn run_lookup<T: Send + 'static>(
         &self,
         client_epoch: LeaderEpoch,
         look_up: impl FnOnce(&PartitionHandle) -> Result<T, KeyLookupError> + Send + 'static,
@@ -170,7 +172,7 @@ impl ReadablePartition<'_> {
     }
 
     /// Fails with a retriable error if another leader may have acknowledged records that this broker does not expose.
-    fn check_current_leader(&self, client_epoch: LeaderEpoch) -> Result<(), RequestError> {
+    pub(super) fn check_current_leader(&self, client_epoch: LeaderEpoch) -> Result<(), RequestError> {
         leadership::check_confirmed(self.caller, &self.handle)?;
         self.check_end_known()?;
         if client_epoch > self.leader_epoch() {

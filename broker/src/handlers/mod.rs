@@ -45,7 +45,7 @@ pub(crate) mod produce;
 pub(crate) mod producer_ids;
 pub(crate) mod quotas;
 pub(crate) mod reading;
-mod record_ids;
+pub(crate) mod record_ids;
 pub(crate) mod resources;
 pub(crate) mod restore;
 pub(crate) mod share;

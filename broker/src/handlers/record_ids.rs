@@ -1,11 +1,46 @@
-//! Checks that a topic can recognize the id of a record that is sent again.
+//! Looks up record ids, and checks that a topic can recognize the id of a record that is sent again.
 
-use quire_protocol::{ErrorCode, command, sentence};
+use bytes::Bytes;
+use quire_protocol::{ErrorCode, LeaderEpoch, Offset, TopicPartition, command, limits, sentence};
 use quire_shard::PartitionHandle;
 use quire_shard::error::RequestError;
 
+use super::access::{self, Operation};
+use super::authorized::WritablePartition;
 use super::caller::Caller;
-use super::keys;
+use super::{keys, leadership};
+
+/// Returns for each id the offset of its first record. The permission to produce suffices, because a conflict reveals the same offsets.
+pub(crate) async fn find(
+    caller: &Caller,
+    partition: TopicPartition,
+    client_epoch: LeaderEpoch,
+    ids: Vec<Bytes>,
+) -> Result<Vec<Option<Offset>>, RequestError> {
+    access::check_partition(caller, Operation::Write, partition)?;
+    let (count_max, bytes_max) = (limits::NEW_IDS_RECORDS_MAX, limits::LOOKUP_KEY_BYTES_MAX);
+    if ids.len() > count_max || ids.iter().any(|id| !(1..=bytes_max).contains(&id.len())) {
+        return Err(RequestError::invalid(format!(
+            "a lookup takes at most {count_max} ids of 1 to {bytes_max} bytes"
+        )));
+    }
+    let handle = caller.context.partitions.leader_replica(partition)?;
+    check_topic_keeps_ids(caller, &handle)?;
+    leadership::wait_for_planned_changes(caller, &handle).await?;
+
+    // The search includes uncommitted records, because the attempt whose response was lost may still be committed.
+    let partition = WritablePartition::new(caller, handle);
+    let look_up = move |handle: &PartitionHandle| handle.reader().first_offsets_of_ids(&ids, Offset::MAX);
+    let offsets = partition.run_lookup(client_epoch, look_up).await?;
+
+    let high_watermark = partition.handle.reader().high_watermark();
+    if offsets.iter().flatten().any(|offset| *offset >= high_watermark) {
+        return Err(RequestError::unavailable("a record with one of the ids is not committed yet"));
+    }
+    // A deposed leader may have replaced the records since the lookup.
+    partition.check_current_leader(client_epoch)?;
+    Ok(offsets)
+}
 
 /// Fails without a key index, or if compaction may remove a record at once. A repeat would then replace its key's newer value.
 pub(super) fn check_topic_keeps_ids(

@@ -1,21 +1,22 @@
-//! Messages that read the records of one key.
+//! Messages that read the records of one key, and look up record ids.
 
 use std::num::NonZeroU32;
 
+use bytes::Bytes;
 use quire_engine::controller::image::Topic;
 use quire_protocol::batch::{Header, RecordView};
 use quire_protocol::key_hash::KeyHashes;
 use quire_protocol::rpc::control::{
-    KeyRecord, PrepareKeysRequest, PrepareKeysResponse, ReadKeyRequest, ReadKeyResponse, RecordHeader,
-    TopicKeys,
+    FindIdsRequest, FindIdsResponse, FoundId, KeyRecord, PrepareKeysRequest, PrepareKeysResponse,
+    ReadKeyRequest, ReadKeyResponse, RecordHeader, TopicKeys,
 };
 use quire_protocol::{LeaderEpoch, Offset, PartitionIndex, TopicPartition};
 use quire_shard::error::RequestError;
 
 use super::values::decode_topic_id;
 use crate::handlers::caller::Caller;
-use crate::handlers::key_layouts;
 use crate::handlers::keys::{self, KeyQuery};
+use crate::handlers::{key_layouts, record_ids};
 
 pub(super) async fn read(caller: &Caller, request: ReadKeyRequest) -> Result<ReadKeyResponse, RequestError> {
     let query = KeyQuery {
@@ -45,6 +46,21 @@ fn encode_record(record: RecordView) -> KeyRecord {
         value: record.value.map(Vec::from),
         headers: record.headers.into_iter().map(encode_header).collect(),
     }
+}
+
+pub(super) async fn find_ids(
+    caller: &Caller,
+    request: FindIdsRequest,
+) -> Result<FindIdsResponse, RequestError> {
+    let partition = TopicPartition {
+        topic: decode_topic_id(&request.topic_id)?,
+        partition: PartitionIndex(request.partition),
+    };
+    let ids = request.ids.into_iter().map(Bytes::from).collect();
+    let offsets = record_ids::find(caller, partition, LeaderEpoch(request.leader_epoch), ids).await?;
+
+    let encode = |(index, offset): (u32, Option<Offset>)| Some(FoundId { index, offset: offset?.0 });
+    Ok(FindIdsResponse { found: (0..).zip(offsets).filter_map(encode).collect() })
 }
 
 pub(super) async fn prepare(

@@ -58,6 +58,7 @@ pub(super) async fn respond(session: &Session, request: Request) -> Result<Respo
         Request::QuotaUsage(_) => Response::QuotaUsage(throttle::usage(caller)?),
         Request::ListOffsets(request) => Response::ListOffsets(offsets::list(caller, request).await?),
         Request::ReadKey(request) => Response::ReadKey(keys::read(caller, request).await?),
+        Request::FindIds(request) => Response::FindIds(keys::find_ids(caller, request).await?),
         Request::ClusterStatus(asked) => Response::ClusterStatus(cluster::status(caller, asked).await?),
         Request::CheckInSync(_) => Response::CheckInSync(cluster::check_in_sync(caller).await?),
         Request::DismissEvents(request) => {
@@ -192,6 +193,7 @@ pub(super) fn may_compute_long(request: &Request) -> bool {
         request,
         Request::ListOffsets(_)
             | Request::ReadKey(_)
+            | Request::FindIds(_)
             | Request::FindCoordinator(_)
             | Request::GroupHeartbeat(_)
             | Request::ShareHeartbeat(_)
@@ -223,6 +225,7 @@ pub(super) fn request_label(request: Option<&Request>) -> &'static str {
         Request::QuotaUsage(_) => "quota_usage",
         Request::ListOffsets(_) => "list_offsets",
         Request::ReadKey(_) => "read_key",
+        Request::FindIds(_) => "find_ids",
         Request::ClusterStatus(_) => "cluster_status",
         Request::CheckInSync(_) => "check_in_sync",
         Request::DismissEvents(_) => "dismiss_events",
