@@ -6,26 +6,23 @@
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
-use quire_protocol::aborted::AbortedTransactions;
 use quire_protocol::batch;
 use quire_protocol::ids::Offset;
 
-use super::buffer::split_frame;
-use super::lookup::{AttemptError, CANDIDATE_BYTES_MIN, Snapshot};
+use super::candidate::{CandidateRead, CandidateReader};
+use super::lookup::{AttemptError, Snapshot};
 use super::run::{Entry, RunReader};
 use super::{HashSeed, KeyIndex, KeyLookupError};
-use crate::error::ReadError;
-use crate::reader::{LogReader, Residency};
+use crate::reader::LogReader;
 
 /// The size of the bitmap with which the scan of the tail passes over most entries.
 const FILTER_BITS: usize = 1 << 15;
 
 /// One attempt, on a snapshot of the index.
 struct IdLookup<'a> {
-    log: &'a LogReader,
+    reader: CandidateReader<'a>,
     ids: &'a [Bytes],
     snapshot: Snapshot<Selection>,
-    last_stable_offset: Offset,
     found: Vec<Option<Offset>>,
     /// The work that false candidates may still cause (bytes).
     bytes_left: u64,
@@ -67,10 +64,9 @@ impl<'a> IdLookup<'a> {
     ) -> Result<IdLookup<'a>, AttemptError> {
         let snapshot = Snapshot::take(log, index, Offset::ZERO..below, |seed, tail| select(seed, tail, ids))?;
         Ok(IdLookup {
-            log,
+            reader: CandidateReader::new(log, snapshot.log_end),
             ids,
             snapshot,
-            last_stable_offset: log.last_stable_offset(),
             found: vec![None; ids.len()],
             bytes_left: index.sizes.lookup_bytes_max,
         })
@@ -94,7 +90,7 @@ impl<'a> IdLookup<'a> {
 
     /// Moves each cursor to its id's next candidate, and drops those that have none.
     fn next_candidates(&self, mut searching: Vec<Cursor>) -> Result<Vec<Cursor>, AttemptError> {
-        let (Selection { hashes, tail }, shared) = (&self.snapshot.selected, self.log.shared());
+        let (Selection { hashes, tail }, shared) = (&self.snapshot.selected, self.reader.log.shared());
         let mut candidates = Vec::new();
         // In this order, neighbours often find their block in the reader.
         searching.sort_unstable_by_key(|cursor| hashes[cursor.id]);
@@ -138,66 +134,44 @@ impl<'a> IdLookup<'a> {
         if self.bytes_left == 0 {
             return Err(AttemptError::building(first));
         }
-        let (end, bytes) = self.scan_frame(candidates)?;
-        assert!(end > first, "a scan decides its first candidate");
+        let read = self.scan_frame(candidates)?;
+        let end = read.searched.end;
 
         let decided = &candidates[..candidates.partition_point(|candidate| candidate.offset < end)];
         let searched_before = searching.len();
         let unconfirmed = decided.iter().filter(|candidate| self.found[candidate.id].is_none());
         searching.extend(unconfirmed.map(|candidate| Cursor { offset: end, ..*candidate }));
         if searching.len() > searched_before {
-            self.bytes_left = self.bytes_left.saturating_sub(CANDIDATE_BYTES_MIN.max(bytes as u64));
+            self.bytes_left = self.bytes_left.saturating_sub(read.work);
         }
         Ok(decided.len())
     }
 
-    /// Looks for the candidates' ids in the frame of the first candidate. Returns the end of the searched offsets, and the bytes read.
-    fn scan_frame(&mut self, candidates: &[Cursor]) -> Result<(Offset, usize), AttemptError> {
-        let first = candidates[0].offset;
-        let is_stable = first < self.last_stable_offset;
-        let read = match is_stable {
-            true => self.log.read_committed(first, 1, self.last_stable_offset, Residency::Any),
-            false => self
-                .log
-                .read(first, 1, self.snapshot.log_end, Residency::Any)
-                .map(|slice| (slice, Vec::new())),
-        };
-        let (slice, aborted) = match read {
-            Err(ReadError::OutOfRange { log_start, .. }) if first < log_start => return Ok((log_start, 0)),
-            read => read?,
-        };
-        let Some((frame, header, batch)) = slice.frames.first().map(|frames| split_frame(frames)) else {
-            return Ok((slice.next_offset.max(Offset(first.0 + 1)), 0));
-        };
-        if frame.base_offset > first {
-            return Ok((frame.base_offset, slice.bytes));
-        }
-        let end = frame.next_offset().max(Offset(first.0 + 1));
-        if AbortedTransactions::from_iter(aborted).find(&header).is_some() {
-            return Ok((end, slice.bytes));
-        }
-
-        let mut wanted =
-            candidates[..candidates.partition_point(|candidate| candidate.offset < end)].to_vec();
-        wanted.sort_unstable_by_key(|candidate| &self.ids[candidate.id]);
+    /// Looks for the candidates' ids in the frame of the first candidate.
+    fn scan_frame(&mut self, candidates: &[Cursor]) -> Result<CandidateRead, AttemptError> {
         let (ids, found, offsets) = (self.ids, &mut self.found, &self.snapshot.offsets);
-        let mut last_found = None;
-        let scanned = batch::scan_indexed_records(&header, batch, |record| {
-            if let Some(id) = record.id
-                && offsets.contains(&record.offset)
-            {
-                let from = wanted.partition_point(|candidate| &ids[candidate.id][..] < id);
-                for candidate in wanted[from..].iter().take_while(|candidate| ids[candidate.id] == id) {
-                    last_found = Some(*found[candidate.id].get_or_insert(record.offset));
+        let mut unstable = None;
+        let read = self.reader.read(candidates[0].offset, |stored| {
+            let mut wanted =
+                candidates[..candidates.partition_point(|candidate| candidate.offset < stored.end)].to_vec();
+            wanted.sort_unstable_by_key(|candidate| &ids[candidate.id]);
+
+            batch::scan_indexed_records(stored.header, stored.bytes, |record| {
+                if let Some(id) = record.id
+                    && offsets.contains(&record.offset)
+                {
+                    let from = wanted.partition_point(|candidate| &ids[candidate.id][..] < id);
+                    for candidate in wanted[from..].iter().take_while(|candidate| ids[candidate.id] == id) {
+                        let first = *found[candidate.id].get_or_insert(record.offset);
+                        unstable = stored.is_unstable.then_some(first);
+                    }
                 }
-            }
-            ControlFlow::Continue(())
-        });
-        match last_found {
-            Some(offset) if header.is_transactional && !is_stable => {
-                Err(AttemptError::Lookup(KeyLookupError::Unstable { offset }))
-            }
-            _ => Ok((end, slice.bytes.max(scanned))),
+                ControlFlow::Continue(())
+            })
+        })?;
+        match unstable {
+            Some(offset) => Err(AttemptError::Lookup(KeyLookupError::Unstable { offset })),
+            None => Ok(read),
         }
     }
 }
@@ -221,49 +195,27 @@ fn select(seed: &HashSeed, tail: &[Entry], ids: &[Bytes]) -> Selection {
 
 #[cfg(test)]
 mod tests {
-    use std::path::Path;
-    use std::sync::Arc;
-
-    use quire_protocol::batch::{BatchBuilder, BatchHeader, Compression, Record, TimestampType};
+    use quire_protocol::batch::Record;
     use quire_protocol::condition::ID_HEADER;
-    use quire_protocol::ids::{LeaderEpoch, PartitionIndex, Timestamp, TopicId, TopicPartition};
 
     use super::*;
-    use crate::disk::SimDisk;
+    use crate::key_index::fixtures::{append, open_indexed};
     use crate::key_index::lock;
     use crate::key_index::run::{Run, RunTrailer};
-    use crate::{AppendContext, JobOptions, Log, LogOptions, NewBatch};
+    use crate::{JobOptions, Log, LogOptions};
 
     const RECORDS: u64 = 99;
     const IDS: u64 = 60;
 
     /// Record `n` has the id `n % IDS`. Odd records also have that as their key. Most of them are in runs.
     fn indexed_log() -> Log {
-        let partition = TopicPartition { topic: TopicId([1; 16]), partition: PartitionIndex(0) };
-        let options = LogOptions { has_key_index: true, key_index_run_entries: 16, ..LogOptions::default() };
-        let (mut log, _) =
-            Log::open(Arc::new(SimDisk::new(1)), Path::new("/log"), partition, options).expect("new");
+        let mut log = open_indexed(LogOptions { key_index_run_entries: 16, ..LogOptions::default() });
+        let record = |number: u64| {
+            let key = (number % 2 == 1).then(|| id(number % IDS));
+            Record { key, ..Record::default() }.with_header(ID_HEADER, id(number % IDS))
+        };
         for first in (0..RECORDS).step_by(3) {
-            let mut builder = BatchBuilder::new(Compression::None);
-            for number in first..first + 3 {
-                let key = (number % 2 == 1).then(|| id(number % IDS));
-                let record = Record { key, ..Record::default() }.with_header(ID_HEADER, id(number % IDS));
-                builder.push(&record, Timestamp(0)).expect("small");
-            }
-            let bytes = builder.finish().expect("uncompressed");
-            let header = BatchHeader::check(&bytes).expect("built");
-            let mut batches = vec![NewBatch { header, bytes: bytes[..].into() }];
-            let at = AppendContext {
-                leader_epoch: LeaderEpoch(0),
-                now: Timestamp(0),
-                may_set_back: false,
-                high_watermark: Offset::ZERO,
-                timestamp_type: TimestampType::CreateTime,
-            };
-            while let Err(refused) = log.append(batches, at) {
-                batches = refused.batches;
-                log.run_jobs(JobOptions { sync: false });
-            }
+            append(&mut log, (first..first + 3).map(record));
             log.run_jobs(JobOptions { sync: false });
         }
         log

@@ -6,21 +6,19 @@
 use std::ops::{ControlFlow, Range};
 use std::sync::atomic::Ordering;
 
-use quire_protocol::aborted::AbortedTransactions;
 use quire_protocol::batch::{self, KeyedRecord, RecordView};
 use quire_protocol::ids::Offset;
 
-use super::buffer::{ReadLimits, split_frame};
+use super::buffer::ReadLimits;
+use super::candidate::CandidateReader;
 use super::coverage::{self, Span};
 use super::run::{Entry, RunReader};
 use super::{HashSeed, KeyIndex, KeyIndexError, lock};
 use crate::error::ReadError;
-use crate::reader::{LogReader, Residency};
+use crate::reader::LogReader;
 
 /// A lookup starts again if a merge or a compaction has replaced files under it, up to this many times in all.
 const ATTEMPTS_MAX: usize = 3;
-/// Reading a candidate counts as at least this many bytes of work.
-pub(super) const CANDIDATE_BYTES_MIN: u64 = 1024;
 
 /// One page of a key's records.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -82,13 +80,11 @@ pub(super) struct Snapshot<T> {
 
 /// One attempt, on a snapshot of the index.
 struct Lookup<'a> {
-    log: &'a LogReader,
+    candidates: CandidateReader<'a>,
     key: &'a [u8],
     hash: u64,
     /// The offsets that are still to be searched.
     offsets: Range<Offset>,
-    log_end: Offset,
-    last_stable_offset: Offset,
     spans: Vec<Span>,
     /// The candidates after the spans, in order.
     tail: Vec<Offset>,
@@ -224,14 +220,12 @@ impl<'a> Lookup<'a> {
                 (hash, tail.iter().filter(|entry| entry.hash == hash).map(|entry| entry.offset).collect())
             })?;
         Ok(Lookup {
-            log,
+            candidates: CandidateReader::new(log, log_end),
             key,
             hash,
             spans,
             tail,
             offsets,
-            log_end,
-            last_stable_offset: log.last_stable_offset(),
             open_run: None,
             bytes_left: index.sizes.lookup_bytes_max,
             aborted_bytes: 0,
@@ -282,7 +276,7 @@ impl<'a> Lookup<'a> {
     }
 
     /// Passes the key's records from `first` to `last` (inclusive) in the frame of `first` to `visit`. Returns the offsets that need no
-    /// further search. They reach to the end of that frame, or to the next offset that exists if `first` was removed.
+    /// further search.
     fn scan_frame(
         &mut self,
         first: Offset,
@@ -293,47 +287,33 @@ impl<'a> Lookup<'a> {
             // Compaction has removed very many records of the key, and the build has not replaced their entries yet.
             return Err(AttemptError::building(first));
         }
-        let is_stable = first < self.last_stable_offset;
-        let read = match is_stable {
-            true => self.log.read_committed(first, 1, self.last_stable_offset, Residency::Any),
-            false => self.log.read(first, 1, self.log_end, Residency::Any).map(|slice| (slice, Vec::new())),
-        };
-        let (slice, aborted) = match read {
-            Err(ReadError::OutOfRange { log_start, .. }) if first < log_start => {
-                self.offsets.start = log_start;
-                return Ok(first..log_start);
-            }
-            read => read?,
-        };
-        let aborted = AbortedTransactions::from_iter(aborted);
-        let (mut next, mut bytes) = (slice.next_offset.max(Offset(first.0 + 1)), slice.bytes);
-        match slice.frames.first().map(|frame| split_frame(frame)) {
-            Some((frame, ..)) if frame.base_offset > first => next = frame.base_offset,
-            Some((frame, header, _)) if aborted.find(&header).is_some() => {
-                self.aborted_bytes += CANDIDATE_BYTES_MIN.max(bytes as u64);
-                return Ok(frame.base_offset..frame.next_offset());
-            }
-            Some((_, header, batch)) => {
-                let mut unstable = None;
-                let scanned = batch::scan_keyed_records(&header, batch, |record| {
-                    if (first..=last).contains(&record.offset) && record.key == self.key {
-                        if header.is_transactional && !is_stable {
-                            unstable = Some(record.offset);
-                            return ControlFlow::Break(());
-                        }
-                        visit(record)?;
+
+        let mut unstable = None;
+        let read = self.candidates.read(first, |found| {
+            batch::scan_keyed_records(found.header, found.bytes, |record| {
+                if (first..=last).contains(&record.offset) && record.key == self.key {
+                    if found.is_unstable {
+                        unstable = Some(record.offset);
+                        return ControlFlow::Break(());
                     }
-                    if record.offset < last { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
-                });
-                if let Some(offset) = unstable {
-                    return Err(AttemptError::Lookup(KeyLookupError::Unstable { offset }));
+                    visit(record)?;
                 }
-                bytes = bytes.max(scanned);
-            }
-            None => {}
+                if record.offset < last { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+            })
+        })?;
+        if let Some(offset) = unstable {
+            return Err(AttemptError::Lookup(KeyLookupError::Unstable { offset }));
         }
-        self.bytes_left = self.bytes_left.saturating_sub(CANDIDATE_BYTES_MIN.max(bytes as u64));
-        Ok(first..next)
+
+        match read.is_aborted {
+            true => self.aborted_bytes += read.work,
+            false => self.bytes_left = self.bytes_left.saturating_sub(read.work),
+        }
+        // Retention may have deleted the candidate, and with it all earlier ones.
+        if let Some(log_start) = read.log_start {
+            self.offsets.start = log_start;
+        }
+        Ok(read.searched)
     }
 
     fn last_candidate(&mut self) -> Result<Option<Offset>, AttemptError> {
@@ -363,9 +343,10 @@ impl<'a> Lookup<'a> {
         }
         let run = span.run.as_ref().ok_or(AttemptError::building(offsets.start))?;
         let failed = |_| AttemptError::Run(offsets.start);
+        let shared = self.candidates.log.shared();
         let reader = match self.open_run.take().filter(|(open, _)| *open == at) {
             Some((_, reader)) => reader,
-            None => RunReader::open(&*self.log.shared().disk, &self.log.shared().dir, run).map_err(failed)?,
+            None => RunReader::open(&*shared.disk, &shared.dir, run).map_err(failed)?,
         };
         let (_, reader) = self.open_run.insert((at, reader));
         search(reader, self.hash, &offsets).map_err(failed)
@@ -386,40 +367,16 @@ impl From<ReadError> for AttemptError {
 
 #[cfg(test)]
 mod tests {
-    use std::path::Path;
-    use std::sync::Arc;
-
-    use quire_protocol::batch::{BatchBuilder, BatchHeader, Compression, Record, TimestampType};
-    use quire_protocol::ids::{LeaderEpoch, PartitionIndex, Timestamp, TopicId, TopicPartition};
+    use quire_protocol::batch::Record;
 
     use super::*;
-    use crate::disk::SimDisk;
-    use crate::{AppendContext, JobOptions, Log, LogOptions, NewBatch};
+    use crate::LogOptions;
+    use crate::key_index::fixtures::{append, open_indexed};
 
     #[test]
     fn a_record_of_another_key_with_the_same_hash_is_skipped() {
-        let partition = TopicPartition { topic: TopicId([1; 16]), partition: PartitionIndex(0) };
-        let options = LogOptions { has_key_index: true, ..LogOptions::default() };
-        let (mut log, _) =
-            Log::open(Arc::new(SimDisk::new(1)), Path::new("/log"), partition, options).expect("new");
-        let mut builder = BatchBuilder::new(Compression::None);
-        for key in ["b", "a", "b"] {
-            builder.push(&Record::new(key, ""), Timestamp(0)).expect("small");
-        }
-        let bytes = builder.finish().expect("uncompressed");
-        let mut batches =
-            vec![NewBatch { header: BatchHeader::check(&bytes).expect("built"), bytes: bytes[..].into() }];
-        let at = AppendContext {
-            leader_epoch: LeaderEpoch(0),
-            now: Timestamp(0),
-            may_set_back: false,
-            high_watermark: Offset::ZERO,
-            timestamp_type: TimestampType::CreateTime,
-        };
-        while let Err(refused) = log.append(batches, at) {
-            batches = refused.batches;
-            log.run_jobs(JobOptions { sync: false });
-        }
+        let mut log = open_indexed(LogOptions::default());
+        append(&mut log, ["b", "a", "b"].map(|key| Record::new(key, "")));
         let reader = log.reader();
         let record = reader.last_record_of_key(b"a", Offset::MAX).expect("indexed").expect("appended");
 

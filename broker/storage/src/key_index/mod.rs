@@ -13,7 +13,10 @@
 //! from the remaining files. `log/key_indexing.rs` schedules the jobs.
 
 mod buffer;
+mod candidate;
 mod coverage;
+#[cfg(test)]
+mod fixtures;
 mod id_lookup;
 mod load;
 mod lookup;
