@@ -2,6 +2,7 @@
 
 mod append;
 mod consume;
+mod keys;
 mod latency;
 mod produce;
 mod worker_pool;
@@ -13,6 +14,7 @@ use quire_benches::bar::Goal::{AtLeast, AtLeastOfBare, AtMostAboveBare, AtMostOf
 use quire_benches::bare_disk::SyncPolicy;
 use quire_benches::{child, runner};
 
+use keys::Figure::{BrokerTime, Rate};
 use latency::{P50, P99};
 
 /// The `quire` binary's allocator, which the baselines use too.
@@ -56,5 +58,9 @@ fn main() -> Result<()> {
         "client-cpu-100b", Microseconds, AtMostAboveBare(0.3), produce::client_cpu(100, 1.0 / 16.0);
         "worker-pool-many-keys", RecordsPerSecond, AtLeastOfBare(0.5), worker_pool::measure(100_000);
         "worker-pool-one-key", RecordsPerSecond, AtLeastOfBare(0.5), worker_pool::measure(1);
+        "send-once-1", RecordsPerSecond, AtLeastOfBare(0.5), keys::send_once(1);
+        "send-once-6", RecordsPerSecond, AtLeastOfBare(0.5), keys::send_once(6);
+        "key-check-rate", RecordsPerSecond, AtLeastOfBare(0.97), keys::key_check(Rate);
+        "key-check-cpu", Microseconds, AtMostOfBare(1.03), keys::key_check(BrokerTime);
     })
 }
