@@ -80,6 +80,11 @@ impl TopicPartitioner {
         }
     }
 
+    /// Returns the partition counts before the present one; `None` if the keys are not checked.
+    pub(crate) fn earlier_counts(&self) -> Option<&[u32]> {
+        self.layout.as_ref().map(|layout| &*layout.earlier_counts)
+    }
+
     pub(crate) fn hashes(&self) -> KeyHashes {
         self.layout.as_ref().map_or(KeyHashes::NONE, |layout| layout.hashes)
     }

@@ -1,7 +1,6 @@
 //! Chooses the hash for a topic's keys. A producer chooses once, before its first keyed record: a later change would reorder keys.
 
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
@@ -29,8 +28,6 @@ pub(super) struct ChosenHashes(Mutex<HashMap<Arc<str>, Arc<ChosenHash>>>);
 pub(super) struct ChosenHash {
     topic: TopicId,
     hash: OnceLock<KeyHash>,
-    /// Whether no broker has confirmed that the topic decides the hash, so that another producer may choose differently.
-    is_unconfirmed: AtomicBool,
     /// The lock is fair, so the records that wait for the choice keep their order.
     turn: tokio::sync::Mutex<()>,
 }
@@ -41,12 +38,7 @@ impl ChosenHashes {
         if let Some(known) = all.get(&topic.name).filter(|known| known.topic == topic.id) {
             return Arc::clone(known);
         }
-        let new = Arc::new(ChosenHash {
-            topic: topic.id,
-            hash: OnceLock::new(),
-            is_unconfirmed: AtomicBool::new(false),
-            turn: Default::default(),
-        });
+        let new = Arc::new(ChosenHash { topic: topic.id, hash: OnceLock::new(), turn: Default::default() });
         all.insert(Arc::clone(&topic.name), Arc::clone(&new));
         new
     }
@@ -80,47 +72,33 @@ impl ProducerInner {
         if let Some(hash) = chosen.get(topic) {
             return hash;
         }
-        let found = Box::pin(self.find_hash(chosen, topic, backpressure)).await;
+        let found = Box::pin(self.find_hash(topic, backpressure)).await;
         if found.is_none() {
             tracing::warn!(
                 topic = %topic.name,
                 "the topic's keys do not decide a partitioner, so this producer uses murmur2; if its other producers use another one, \
                  set the topic's key.partitioner"
             );
-            chosen.is_unconfirmed.store(true, Ordering::Release);
         }
         *chosen.hash.get_or_init(|| found.unwrap_or_default())
     }
 
-    /// As [`ProducerInner::choose_hash`], for a record with an id. Its repeat after a restart must get the same partition, so murmur2
-    /// does not serve as a fallback: the earlier process may have followed a hash that no longer fits every key.
-    pub(super) async fn choose_lasting_hash(&self, topic: &TopicMetadata) -> Result<KeyHash, Error> {
+    /// As [`ProducerInner::choose_hash`], but first waits for the brokers' check of the topic's older records.
+    pub(super) async fn choose_checked_hash(&self, topic: &TopicMetadata) -> Result<KeyHash, Error> {
         let chosen = self.hashes.of(topic);
         let follows_topic = matches!(self.options.partitioner, Partitioner::KeyHash);
-        if follows_topic && chosen.get(topic).is_none() && topic.partitioner.hash().is_none() {
-            // The brokers may still have to check the topic's older records.
-            let found = Box::pin(self.client.topic_partitioner(&topic.name)).await?;
-            let hash = found.hash().ok_or_else(|| undecided_error(topic))?;
+        if follows_topic
+            && chosen.get(topic).is_none()
+            && topic.partitioner.hash().is_none()
+            && let Some(hash) = Box::pin(self.client.topic_partitioner(&topic.name)).await?.hash()
+        {
             let _turn = chosen.turn.lock().await;
             chosen.hash.get_or_init(|| hash);
         }
-
-        let hash = self.choose_hash(&chosen, topic, Backpressure::Wait).await;
-        if chosen.is_unconfirmed.load(Ordering::Acquire)
-            && Box::pin(self.client.describe_partitioner(&topic.name)).await?.hash() != Some(hash)
-        {
-            return Err(undecided_error(topic));
-        }
-        chosen.is_unconfirmed.store(false, Ordering::Release);
-        Ok(hash)
+        Ok(self.choose_hash(&chosen, topic, Backpressure::Wait).await)
     }
 
-    async fn find_hash(
-        &self,
-        chosen: &ChosenHash,
-        topic: &TopicMetadata,
-        backpressure: Backpressure,
-    ) -> Option<KeyHash> {
+    async fn find_hash(&self, topic: &TopicMetadata, backpressure: Backpressure) -> Option<KeyHash> {
         let named = match self.options.partitioner {
             Partitioner::KeyHash => topic.partitioner.configured_hash(),
             Partitioner::Hash(hash) => Some(hash),
@@ -136,18 +114,7 @@ impl ProducerInner {
             prepared = timeout(time_max, request).await.ok().flatten();
         }
 
-        if named.is_none() && topic.partitioner.has_several_hashes() && prepared.is_none() {
-            chosen.is_unconfirmed.store(true, Ordering::Release);
-        }
         let found = prepared.as_ref().unwrap_or(&topic.partitioner);
         named.or(found.hash())
     }
-}
-
-fn undecided_error(topic: &TopicMetadata) -> Error {
-    Error::InvalidRequest(format!(
-        "the keys of \"{}\" do not decide a partitioner, so a repeat could be stored in another partition; set the topic's \
-         key.partitioner, or build the producer with Partitioner::Hash",
-        topic.name
-    ))
 }

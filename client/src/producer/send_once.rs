@@ -15,8 +15,8 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
 use super::caller::Callers;
-use super::conditional::{IdCall, IdCallReply};
-use super::partitioner::PartitionChoice;
+use super::conditional::{ID_HASH, IdCall, IdCallReply};
+use super::partitioner::{PartitionChoice, Partitioner};
 use super::send_if::is_metadata_outdated;
 use super::{Caller, Producer, ProducerInner, RecordMetadata, SendError, accumulator, admission};
 use crate::error::Error;
@@ -49,7 +49,7 @@ struct CallTime {
 }
 
 impl SentOnce {
-    /// Whether the partition had the id already: from another call, or from an attempt of this call whose response was lost.
+    /// Whether the topic had the id already: from another call, or from an attempt of this call whose response was lost.
     pub fn is_repeat(&self) -> bool {
         self.appended.is_none()
     }
@@ -65,7 +65,7 @@ impl Future for OnceDelivery {
 }
 
 impl Producer {
-    /// Stores the record, unless its partition has a record with this id. Returns the offset of the record that has the id, so the
+    /// Stores the record, unless the topic has it already under this id. Returns the offset of the record that has the id, so the
     /// call can be repeated after any error, by any program. The topic needs `key.index.enable=true`.
     ///
     /// ```no_run
@@ -78,15 +78,17 @@ impl Producer {
     /// # }
     /// ```
     /// - The id becomes the header `quire.id`, and is remembered as long as its record.
-    /// - An id counts within one partition, so a repeat needs the same key and partitioner. A record without a key is placed by its id.
+    /// - A repeat needs the same key. A record without a key is placed by its id.
+    /// - If the topic has grown, or its keys follow another partitioner, the producer first looks for the id in the
+    ///   [other partitions that can have the record](crate::TopicPartitioner::partitions_of). Only concurrent calls need the same
+    ///   partitioner.
     /// - The append waits for [`Acks::All`](crate::Acks::All), whatever the producer's settings. Concurrent calls share batches.
     /// - Records with ids keep their order in a partition. They have no order with those of [`Producer::enqueue`].
     /// - Dropping the future does not cancel the send. [`Producer::flush`] waits for it, but only this call reports its error.
     ///
     /// # Errors
     /// As [`Producer::send`]. Also if the id is empty or longer than 4,096 bytes, the topic has no key index or is compacted without a
-    /// `min.compaction.lag.ms`, or the partition's leader runs release 0.2.0. A keyed record also fails if neither the producer nor the
-    /// topic [decides its partitioner](crate::TopicPartitioner::hash).
+    /// `min.compaction.lag.ms`, or the partition's leader runs release 0.2.0.
     pub async fn send_once(
         &self,
         topic: &str,
@@ -156,16 +158,16 @@ impl ProducerInner {
         let admitting = async {
             self.check_id_call(&id, memory)?;
             let topic = self.indexed_topic(topic, time.called_at, &last_error).await?;
-            let partition = self.partition_of_id(&topic, &id, &record).await?;
+            let (partition, hash) = self.partition_of_id(&topic, &id, &record).await?;
             self.wait_for_memory(memory, || time.called_at.into_std()).await?.forget();
-            Ok::<_, SendError>((topic, partition))
+            Ok::<_, SendError>((topic, partition, hash))
         };
         let admitted = timeout_at(deadline, admitting).await.unwrap_or_else(|_| {
             // The probes connect in the background, which may take longer than any call waits.
             self.client.start_probing();
             Err(SendError::timed_out(timeout, last_error.latest().or_else(|| self.client.outage())))
         });
-        let (topic, partition) = match admitted {
+        let (topic, partition, hash) = match admitted {
             Ok(placed) => placed,
             Err(error) => {
                 self.delivered.counters.add_failed(1);
@@ -183,7 +185,7 @@ impl ProducerInner {
             self,
             topic,
             partition,
-            IdCall { id, record, timeout, deadline, is_in_doubt: false, reply },
+            IdCall { id, record, hash, timeout, deadline, is_in_doubt: false, reply },
         );
         Ok(OnceDelivery(receiver))
     }
@@ -222,34 +224,24 @@ impl ProducerInner {
         }
     }
 
-    /// Returns the key's partition. Without one, the id decides by a hash that no setting changes.
+    /// Returns the key's partition, and the hash if one has placed the key. Without a key, the id decides.
     async fn partition_of_id(
         &self,
         topic: &TopicMetadata,
         id: &[u8],
         record: &Record,
-    ) -> Result<PartitionIndex, SendError> {
-        let partitions = topic.partitions();
-        let choice = match record.key {
-            Some(_) => Some(self.options.partitioner.choose(
-                record,
-                partitions,
-                self.choose_lasting_hash(topic).await?,
-            )),
-            None => None,
-        };
-        match choice {
-            Some(PartitionChoice::Partition(partition)) if partition < partitions => {
-                Ok(PartitionIndex(partition))
-            }
-            Some(PartitionChoice::Partition(partition)) => Err(SendError::UnknownPartition {
-                topic: topic.name.to_string(),
-                partition: PartitionIndex(partition),
-                partitions,
-            }),
-            Some(PartitionChoice::Sticky | PartitionChoice::Next) | None => {
-                Ok(KeyHash::Murmur2.partition(id, partitions))
-            }
+    ) -> Result<(PartitionIndex, Option<KeyHash>), SendError> {
+        let (partitioner, partitions) = (&self.options.partitioner, topic.partitions());
+        if record.key.is_none() {
+            return Ok((ID_HASH.partition(id, partitions), None));
         }
+
+        let hash = self.choose_checked_hash(topic).await?;
+        let partition = match partitioner.choose(record, partitions, hash) {
+            PartitionChoice::Partition(partition) => PartitionIndex(partition),
+            PartitionChoice::Sticky | PartitionChoice::Next => ID_HASH.partition(id, partitions),
+        };
+        assert!(partition.0 < partitions, "a partitioner chooses among the topic's partitions");
+        Ok((partition, matches!(partitioner, Partitioner::KeyHash | Partitioner::Hash(_)).then_some(hash)))
     }
 }

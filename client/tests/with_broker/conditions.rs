@@ -13,19 +13,14 @@ use quire_client::{
 use quire_test_support::wait_until;
 
 use crate::support::{
-    KillableBroker, Relay, ThreeBrokers, admin_profile, connect, create_when_ready, fast_retry_config,
-    partition, read_to_end, record, record_at, record_values, start_broker,
+    KillableBroker, Relay, ThreeBrokers, admin_profile, connect, fast_retry_config, indexed_topic, partition,
+    read_to_end, record, record_at, record_values, start_broker,
 };
 
 const KEY_INDEX: &str = "key.index.enable";
 
-fn indexed_topic(partitions: u32) -> NewTopic {
-    NewTopic::new("t").partitions(partitions).config(KEY_INDEX, "true")
-}
-
 async fn start_with(topic: NewTopic) -> (KillableBroker, Producer) {
-    let rig = KillableBroker::start().await;
-    rig.client.admin().create_topic(topic).await.expect("created");
+    let rig = KillableBroker::start_with(topic).await;
     let producer = rig.client.producer().build();
     (rig, producer)
 }
@@ -255,8 +250,7 @@ async fn a_history_does_not_continue_in_a_topic_that_was_created_again() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_that_may_be_deposed_reports_no_conflict() {
     let mut trio = ThreeBrokers::start().await;
-    let topic = create_when_ready(&trio.client(&[0, 1, 2]).await, indexed_topic(1).replicas(3)).await;
-    let leader = topic.partitions[0].leader.expect("it has a leader").0 as usize - 1;
+    let leader = trio.create_indexed_topic().await;
     let client = trio.client(&[leader]).await;
     wait_until("the leader knows the topic", async || client.latest("t", "k").await.ok()).await;
     assert_eq!(append_after(&client.producer().build(), None, "first").await, Ok(0));
@@ -353,13 +347,7 @@ async fn a_retry_after_a_lost_response_reports_its_own_success() {
 async fn a_counter_stays_exact_through_a_failover() {
     const INCREMENTS: u64 = 10;
     let mut trio = ThreeBrokers::start().await;
-    let client = trio.client(&[0, 1, 2]).await;
-    let topic = create_when_ready(&client, indexed_topic(1).replicas(3)).await;
-    wait_until("all replicas are in sync", async || {
-        let described = client.admin().describe_topic_metadata("t").await.ok()?;
-        (described.partitions[0].in_sync_replicas.len() == 3).then_some(())
-    })
-    .await;
+    let (leader, client) = (trio.create_indexed_topic().await, trio.client(&[0, 1, 2]).await);
     let (producer, acknowledged) = (client.producer().build(), AtomicU64::new(0));
     let increment = async || loop {
         let acknowledged_before = acknowledged.load(Ordering::SeqCst);
@@ -370,7 +358,6 @@ async fn a_counter_stays_exact_through_a_failover() {
             break acknowledged.fetch_add(1, Ordering::SeqCst);
         }
     };
-    let leader = topic.partitions[0].leader.expect("it has a leader").0 as usize - 1;
     let trio = std::sync::Mutex::new(&mut trio);
     let writers = (0..4).map(async |_| {
         for _ in 0..INCREMENTS {

@@ -212,3 +212,24 @@ async fn a_writer_that_may_not_consume_appends_only_with_the_topics_partitioner(
         assert!(refused.is_err_and(|error| error.to_string().contains("partitioner")), "{key}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn finding_a_repeat_in_another_partition_needs_only_the_permission_to_produce() {
+    let rig = AdminAndGuest::start().await;
+    let topic = NewTopic::new("ids").partitions(2).config("key.index.enable", "true");
+    rig.admin.admin().create_topic(topic).await.expect("created");
+    let send_to = async |client: &Client, partition: u32| {
+        let partitioner = Partitioner::Custom(std::sync::Arc::new(move |_, _| partition));
+        client.producer().partitioner(partitioner).build().send_once("ids", "id", Record::new("k", "v")).await
+    };
+    send_to(&rig.admin, 0).await.expect("stored");
+
+    rig.grant(AclOperation::Consume, "ids").await;
+    let refused = send_to(&rig.guest, 1).await.expect_err("it may only consume");
+    assert_eq!(refused.code(), Some(ErrorCode::NotAuthorized), "{refused}");
+
+    rig.admin.admin().remove_acl(AdminAndGuest::acl(AclOperation::Consume, "ids")).await.expect("removed");
+    rig.grant(AclOperation::Produce, "ids").await;
+    let repeat = send_to(&rig.guest, 1).await.expect("found");
+    assert!(repeat.is_repeat() && repeat.partition.0 == 0, "{repeat:?}");
+}

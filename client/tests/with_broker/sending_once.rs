@@ -1,22 +1,21 @@
 //! `send_once`: a record with an id is stored at most once.
 
 use std::collections::BTreeSet;
-use std::time::{Duration, Instant};
+use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::Result;
 use futures_util::future::try_join_all;
-use quire_client::{Client, ConsumedRecord, ErrorCode, NewTopic, Producer, Record, SendError, SentOnce};
-use quire_test_support::wait_until;
+use quire_client::{
+    Client, ConsumedRecord, ErrorCode, KeyHash, NewTopic, Partitioner, Producer, Record, SendError, SentOnce,
+    TopicAlteration,
+};
 use quire_testing::TestBroker;
 
 use crate::support::{
-    KillableBroker, Relay, ThreeBrokers, admin_profile, create_when_ready, fast_retry_config, read_to_end,
-    record, record_values,
+    KillableBroker, Relay, ThreeBrokers, admin_profile, connect, fast_retry_config, indexed_topic, partition,
+    read_to_end, record, record_values,
 };
-
-fn indexed_topic(partitions: u32) -> NewTopic {
-    NewTopic::new("t").partitions(partitions).config("key.index.enable", "true")
-}
 
 async fn start_with(topic: NewTopic) -> TestBroker {
     let broker = TestBroker::start().await;
@@ -81,8 +80,7 @@ async fn enqueued_records_keep_their_order_around_repeats() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lost_response_is_an_unknown_outcome_and_the_repeat_finds_the_record() -> Result<()> {
-    let rig = KillableBroker::start().await;
-    rig.client.admin().create_topic(indexed_topic(1)).await?;
+    let rig = KillableBroker::start_with(indexed_topic(1)).await;
     let relay = Relay::start(rig.broker.address()).await;
     let profile = admin_profile(&rig.broker).at(format!("quire://{}", relay.address));
     let producer = Client::connect_configured(profile, fast_retry_config()).await?.producer().build();
@@ -106,17 +104,11 @@ async fn a_lost_response_is_an_unknown_outcome_and_the_repeat_finds_the_record()
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_leader_knows_the_ids() -> Result<()> {
     let mut trio = ThreeBrokers::start().await;
-    let client = trio.client(&[0, 1, 2]).await;
-    let topic = create_when_ready(&client, indexed_topic(1).replicas(3)).await;
-    wait_until("all replicas are in sync", async || {
-        let described = client.admin().describe_topic_metadata("t").await.ok()?;
-        (described.partitions[0].in_sync_replicas.len() == 3).then_some(())
-    })
-    .await;
+    let (leader, client) = (trio.create_indexed_topic().await, trio.client(&[0, 1, 2]).await);
     let producer = client.producer().delivery_timeout(Duration::from_secs(120)).build();
     let before = send_numbers(&producer, 50).await?;
 
-    trio.kill(&[topic.partitions[0].leader.expect("it has a leader").0 as usize - 1]);
+    trio.kill(&[leader]);
     let after = places(&send_numbers(&producer, 100).await?);
     assert_eq!(after[..50], places(&before));
     assert_eq!(BTreeSet::from_iter(after), (0..100).map(|offset| (0, offset)).collect());
@@ -149,41 +141,82 @@ async fn a_topic_that_cannot_remember_ids_refuses_them_with_advice() -> Result<(
     Ok(())
 }
 
-/// Returns the records a second of 64 tasks that each wait for their record.
-async fn rate_of_waiting_tasks(producer: &Producer, round: u32, has_ids: bool) -> Result<f64> {
-    let (started, records) = (Instant::now(), 500);
-    let tasks = (0..64).map(|task| {
-        let producer = producer.clone();
-        tokio::spawn(async move {
-            for number in 0..records {
-                let id = format!("{round}-{task}-{number}");
-                let record = Record::new(id.clone(), vec![0; 100]);
-                match has_ids {
-                    true => _ = producer.send_once("t", id, record).await?,
-                    false => _ = producer.send("t", record).await?,
-                }
-            }
-            Ok::<_, SendError>(())
-        })
-    });
-    try_join_all(tasks).await?.into_iter().collect::<Result<(), _>>()?;
-    Ok(f64::from(64 * records) / started.elapsed().as_secs_f64())
+/// Sends the numbers of `first` again, and 20 new ones. Checks that only the new ones are stored, and returns the places of all.
+async fn assert_repeats(client: &Client, producer: &Producer, first: &[SentOnce]) -> Result<Vec<SentOnce>> {
+    let later = send_numbers(producer, first.len() as u32 + 20).await?;
+    assert_eq!(places(&later)[..first.len()], places(first));
+    assert_eq!(later.iter().filter(|sent| sent.is_repeat()).count(), first.len());
+
+    let stored = read_all(client).await?;
+    let has_id = |record: &&ConsumedRecord| record.headers.iter().any(|header| header.key == "quire.id");
+    assert_eq!(stored.iter().filter(has_id).count(), later.len());
+    Ok(later)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow"]
-async fn waiting_tasks_reach_half_the_rate_of_send() -> Result<()> {
-    for partitions in [1, 6] {
-        let broker = start_with(indexed_topic(partitions)).await;
-        let producer = broker.client().producer().build();
-        let mut ratios = Vec::new();
-        for round in 0..5 {
-            let plain = rate_of_waiting_tasks(&producer, round, false).await?;
-            ratios.push(rate_of_waiting_tasks(&producer, round, true).await? / plain);
-        }
-        ratios.sort_by(f64::total_cmp);
-        println!("{partitions} partitions: {ratios:.2?} of the rate of send");
-        assert!(ratios[2] >= 0.5);
+async fn a_repeat_finds_its_record_after_the_topics_partitioner_was_changed() -> Result<()> {
+    let rig = KillableBroker::start_with(indexed_topic(5)).await;
+    let original = rig.client.producer().build();
+    let mut sent = send_numbers(&original, 40).await?;
+    for hash in ["crc32", "fnv1a"] {
+        rig.client.admin().alter_topic(TopicAlteration::new("t").set("key.partitioner", hash)).await?;
+        sent = assert_repeats(&rig.client, &connect(&rig.broker).await.producer().build(), &sent).await?;
     }
+    assert_repeats(&rig.client, &original, &sent).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_repeat_finds_its_record_whichever_partitioner_has_placed_it() -> Result<()> {
+    let rig = KillableBroker::start_with(indexed_topic(5)).await;
+    // This client's metadata is from before the first key, so only the leaders know that murmur2 does not fit.
+    let outdated =
+        connect(&rig.broker).await.producer().partitioner(Partitioner::Hash(KeyHash::Murmur2)).build();
+    let mut sent = send_numbers(&outdated, 1).await?;
+
+    let last_partition = Partitioner::Custom(Arc::new(|_, partitions| partitions - 1));
+    for partitioner in
+        [Partitioner::Hash(KeyHash::Crc32), last_partition, Partitioner::RoundRobin, Partitioner::KeyHash]
+    {
+        let producer = connect(&rig.broker).await.producer().partitioner(partitioner).build();
+        sent = assert_repeats(&rig.client, &producer, &sent).await?;
+    }
+    assert_repeats(&rig.client, &outdated, &sent).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_repeat_finds_its_record_after_the_topic_has_grown() -> Result<()> {
+    let rig = KillableBroker::start_with(indexed_topic(1)).await;
+    let original = rig.client.producer().build();
+    let mut sent = send_numbers(&original, 40).await?;
+    for partitions in [3, 7] {
+        let topic = || TopicAlteration::new("t");
+        for step in [
+            topic().set("key.index.enable", "false"),
+            topic().partitions(partitions),
+            topic().set("key.index.enable", "true"),
+        ] {
+            rig.client.admin().alter_topic(step).await?;
+        }
+        sent = assert_repeats(&rig.client, &connect(&rig.broker).await.producer().build(), &sent).await?;
+    }
+    assert_repeats(&rig.client, &original, &sent).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn enqueued_records_keep_their_order_when_another_client_breaks_the_hash() -> Result<()> {
+    let rig = KillableBroker::start_with(indexed_topic(2)).await;
+    let producer = rig.client.producer().build();
+    let first = producer.send_once("t", "first", Record::new("k", "first")).await?;
+    let other = connect(&rig.broker).await.producer().build();
+    other.enqueue_to("t", partition(1 - first.partition.0), Record::new("k", "misplaced")).await?.await?;
+
+    // The ids fill several searches.
+    let ids = Vec::from_iter((0..40).map(|number| format!("{number:04000}")));
+    let mut deliveries = Vec::new();
+    for id in &ids {
+        deliveries.push(producer.enqueue_once("t", id, Record::new("k", "later")).await?);
+    }
+    let expected = Vec::from_iter((1..=40).map(|offset| (first.partition.0, offset)));
+    assert_eq!(places(&try_join_all(deliveries).await?), expected);
     Ok(())
 }

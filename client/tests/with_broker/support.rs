@@ -40,8 +40,12 @@ impl KillableBroker {
 
     /// Starts with a topic `t` of this many partitions.
     pub async fn with_topic(partitions: u32) -> KillableBroker {
+        KillableBroker::start_with(NewTopic::new("t").partitions(partitions)).await
+    }
+
+    pub async fn start_with(topic: NewTopic) -> KillableBroker {
         let rig = KillableBroker::start().await;
-        rig.client.admin().create_topic(NewTopic::new("t").partitions(partitions)).await.expect("created");
+        rig.client.admin().create_topic(topic).await.expect("created");
         rig
     }
 }
@@ -61,6 +65,18 @@ impl ThreeBrokers {
         let trio = ThreeBrokers { credentials, started: JoinSet::new(), nodes };
         wait_until_any_broker_may_stop(&trio.client(&[0]).await).await;
         trio
+    }
+
+    /// Creates `t` with a key index and one partition, and waits until its three replicas are in sync. Returns the place of its leader.
+    pub async fn create_indexed_topic(&self) -> usize {
+        let client = self.client(&[0, 1, 2]).await;
+        let topic = create_when_ready(&client, indexed_topic(1).replicas(3)).await;
+        wait_until("all replicas are in sync", async || {
+            let described = client.admin().describe_topic_metadata("t").await.ok()?;
+            (described.partitions[0].in_sync_replicas.len() == 3).then_some(())
+        })
+        .await;
+        topic.partitions[0].leader.expect("it has a leader").0 as usize - 1
     }
 
     /// A profile that names these brokers, in this order.
@@ -123,6 +139,11 @@ pub fn fast_retry_config() -> ClientConfig {
 
 pub async fn connect(broker: &Broker) -> Client {
     Client::connect_configured(admin_profile(broker), fast_retry_config()).await.expect("the broker is there")
+}
+
+/// A topic `t` with a key index.
+pub fn indexed_topic(partitions: u32) -> NewTopic {
+    NewTopic::new("t").partitions(partitions).config("key.index.enable", "true")
 }
 
 pub fn record(value: impl Into<bytes::Bytes>) -> Record {

@@ -3,7 +3,9 @@
 use anyhow::{Context, Result, bail};
 use quire_protocol::batch::{ProducerIdentity, number};
 use quire_protocol::condition::{AppendCondition, ConditionalAttempt, Conflict};
-use quire_protocol::rpc::control::{DescribeTopicsRequest, ReadKeyRequest, Topic, request, response};
+use quire_protocol::rpc::control::{
+    DescribeTopicsRequest, FindIdsRequest, ReadKeyRequest, Topic, request, response,
+};
 use quire_protocol::stream::{Acks, Answer, ConditionHeader, ProduceHeader};
 use quire_protocol::{
     ErrorCode, LeaderEpoch, Offset, PartitionIndex, ProducerEpoch, ProducerId, Sequence, TopicId,
@@ -82,6 +84,24 @@ async fn records_of_kafkas_producers_count_for_conditions_and_reads() -> Result<
     assert_eq!(error_code(read(leader_epoch + 1, b"k").await?)?, ErrorCode::NotLeader);
     assert_eq!(error_code(read(leader_epoch, &[0; 4097]).await?)?, ErrorCode::InvalidRequest);
     assert!(is_acked_at(append_after(Some(1), 1, Acks::All).await?, 2));
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_lookup_of_ids_is_limited_and_needs_the_current_leader() -> Result<()> {
+    let (broker, _kafka) = start_with_topic(&[("key.index.enable", "true")]).await?;
+    let native = RawClient::connect(&broker.broker).await?;
+    let topic = describe_topic(&native).await?;
+    let current = topic.partitions[0].leader_epoch;
+    for (leader_epoch, ids, code) in [
+        (current, vec![vec![1]; 1025], ErrorCode::InvalidRequest),
+        (current, vec![vec![1; 4097]], ErrorCode::InvalidRequest),
+        (current, vec![Vec::new()], ErrorCode::InvalidRequest),
+        (current + 1, vec![vec![1]], ErrorCode::NotLeader),
+    ] {
+        let request = FindIdsRequest { topic_id: topic.id.clone(), partition: 0, leader_epoch, ids };
+        assert_eq!(error_code(native.rpc(request::Body::FindIds(request)).await?)?, code);
+    }
     Ok(())
 }
 

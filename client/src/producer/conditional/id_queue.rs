@@ -5,7 +5,7 @@
 //!            ▲                         │
 //!            └──────── requeue ◄───────┘
 //! ```
-//! A call keeps its record unencoded, so that it can leave alone: at its own deadline, or because the partition has its id.
+//! A call keeps its record unencoded, so that it can leave alone: at its own deadline, or because the topic has its id.
 
 use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
@@ -13,7 +13,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quire_protocol::batch::{BatchBuilder, Compression, Record};
-use quire_protocol::limits;
+use quire_protocol::key_hash::KeyHash;
+use quire_protocol::{Offset, PartitionIndex, limits};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tracing::Span;
@@ -34,6 +35,8 @@ pub(in crate::producer) struct IdCall {
     pub id: Bytes,
     /// It has the id's header, and a timestamp.
     pub record: Record,
+    /// The hash that has placed the record by its key; `None` if the id or the program's own function has placed it.
+    pub hash: Option<KeyHash>,
     pub timeout: Duration,
     pub deadline: Instant,
     /// Whether an attempt ended without a definite response.
@@ -61,6 +64,8 @@ pub(super) struct IdQueue {
     in_flight: Vec<Option<IdCall>>,
     /// No call needs to expire before this time.
     next_expiry: Option<Instant>,
+    /// The hash of the latest call that has one.
+    pub(super) hash: Option<KeyHash>,
     /// The last error since the leader last decided a batch.
     pub(super) last_failure: Option<Error>,
 }
@@ -116,12 +121,33 @@ impl IdQueue {
         if is_earliest {
             self.next_expiry = Some(call.deadline);
         }
+        self.hash = call.hash.or(self.hash);
         self.waiting.push_back(call);
         is_earliest
     }
 
-    /// Encodes the oldest calls, which are then in flight. A batch ends before an id that it has already.
-    pub(super) fn take_batch(&mut self, compression: Compression, bytes_max: usize) -> BatchBuilder {
+    /// Returns the waiting calls, oldest first.
+    pub(super) fn waiting(&self) -> impl Iterator<Item = &IdCall> {
+        self.waiting.iter()
+    }
+
+    /// Answers the waiting calls for whose ids `find` returns a record.
+    pub(super) fn answer_repeats(&mut self, find: impl Fn(&Bytes) -> Option<(PartitionIndex, Offset)>) {
+        for call in std::mem::take(&mut self.waiting) {
+            match find(&call.id) {
+                Some((partition, offset)) => call.succeed(SentOnce { partition, offset, appended: None }),
+                None => self.waiting.push_back(call),
+            }
+        }
+    }
+
+    /// Encodes the oldest calls, which are then in flight. A batch ends before a repeated id, and before a call that is not ready.
+    pub(super) fn take_batch(
+        &mut self,
+        compression: Compression,
+        bytes_max: usize,
+        is_ready: impl Fn(&IdCall) -> bool,
+    ) -> BatchBuilder {
         assert!(self.in_flight.iter().all(Option::is_none), "one batch is in flight at a time");
         self.in_flight.clear();
 
@@ -129,7 +155,7 @@ impl IdQueue {
         while builder.len() < limits::NEW_IDS_RECORDS_MAX
             && let Some(call) = self.waiting.pop_front_if(|call| {
                 let fits = builder.is_empty() || builder.encoded_len() + call.reply.memory <= bytes_max;
-                fits && ids.insert(call.id.clone())
+                fits && is_ready(call) && ids.insert(call.id.clone())
             })
         {
             match builder.push(&call.record, call.record.timestamp.expect("the call has set it")) {

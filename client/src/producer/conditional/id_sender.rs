@@ -12,6 +12,7 @@ use std::sync::{Arc, Mutex};
 
 use quire_protocol::batch::ProducerIdentity;
 use quire_protocol::condition::{AppendCondition, ConditionalAttempt};
+use quire_protocol::key_layout::Placement;
 use quire_protocol::stream::{Ack, Opened};
 use quire_protocol::sync::lock;
 use quire_protocol::{ErrorCode, Offset, PartitionIndex, ProducerEpoch, Sequence, TopicPartition};
@@ -20,6 +21,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::attempt::{AttemptStream, Response, refresh_metadata};
 use super::id_queue::{IdCall, IdQueue};
+use super::id_search::IdSearch;
 use super::machine::{LEADERLESS_PAUSE_MAX, is_leader_change, is_replica_gone};
 use super::pool::PARTITIONS_MAX;
 use crate::error::Error;
@@ -157,11 +159,18 @@ impl Sender {
     /// Sends one batch, and applies the leader's decision.
     async fn attempt(&mut self) -> Result<(), Error> {
         let (identity, sequence) = self.prepare().await?;
-        let (stream, opened) = self.open(identity).await?;
+        let search = self.search_other_partitions().await?;
+        if lock(&self.lane.state).queue.is_empty() {
+            return Ok(());
+        }
+        let (stream, opened) = self.open(identity, search.placement).await?;
 
         let (options, limit) = (&self.producer.options, opened.batch_bytes_max as usize);
-        let builder =
-            lock(&self.lane.state).queue.take_batch(options.compression, options.batch_bytes.min(limit));
+        let builder = lock(&self.lane.state).queue.take_batch(
+            options.compression,
+            options.batch_bytes.min(limit),
+            |call| search.covers(call),
+        );
         let records = builder.len();
         if records == 0 {
             return Ok(());
@@ -186,7 +195,8 @@ impl Sender {
         Ok(())
     }
 
-    /// Refreshes the metadata after a failure, and returns the next batch's numbering.
+    /// Refreshes the metadata after a failure, and returns the next batch's numbering. A change of the topic's hashes fails no call,
+    /// because each attempt searches by the latest ones.
     async fn prepare(&mut self) -> Result<(ProducerIdentity, Sequence), Error> {
         let client = &self.producer.client;
         if lock(&self.lane.state).needs_refresh {
@@ -201,21 +211,54 @@ impl Sender {
         Ok(numbering)
     }
 
-    async fn open(&self, identity: ProducerIdentity) -> Result<(AttemptStream, Opened), Error> {
+    /// Answers the oldest calls whose records are in other partitions.
+    async fn search_other_partitions(&self) -> Result<IdSearch, Error> {
+        let mut search = {
+            let queue = &lock(&self.lane.state).queue;
+            IdSearch::plan(
+                &self.topic,
+                self.partition,
+                queue.hash,
+                queue.waiting(),
+                self.producer.options.batch_bytes,
+            )
+        };
+        let found = search.run(&self.producer.client).await.map_err(|error| self.explain_refusal(error))?;
+
+        if !found.is_empty() {
+            let mut state = lock(&self.lane.state);
+            state.needs_refresh = false;
+            state.queue.answer_repeats(|id| found.get(id).copied());
+        }
+        Ok(search)
+    }
+
+    /// Opens a stream. The leader refuses it unless `placement` still holds.
+    async fn open(
+        &self,
+        identity: ProducerIdentity,
+        placement: Placement,
+    ) -> Result<(AttemptStream, Opened), Error> {
         let attempt = ConditionalAttempt {
             condition: AppendCondition::NewIds,
             first_attempt_at: None,
-            partition_count: self.partition_count,
+            partition_count: placement.encode(),
         };
         let opening =
             AttemptStream::open(&self.producer.client, &self.topic, self.partition, identity, &attempt);
-        self.ask_leader(opening).await.map_err(|error| match error {
+        self.ask_leader(opening).await.map_err(|error| self.explain_refusal(error))
+    }
+
+    fn explain_refusal(&self, error: Error) -> Error {
+        match error {
             Error::Broker { code: ErrorCode::InvalidRequest, message, .. } => Error::broker(
                 ErrorCode::UnsupportedVersion,
-                format!("the partition's leader cannot check ids ({message}); upgrade all brokers to release 0.3.0"),
+                format!(
+                    "the partition's leader cannot check ids ({message}); upgrade all brokers to release 0.3.0"
+                ),
             ),
             error => leader_requests::retry_if_leader_is_behind(error, &self.topic),
-        })
+        }
     }
 
     async fn ask_leader<T>(&self, request: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {

@@ -15,7 +15,7 @@ use crate::client::Client;
 use crate::error::Error;
 use crate::metadata::TopicMetadata;
 
-const CONCURRENT_LOOKUPS: usize = 16;
+pub(super) const CONCURRENT_LOOKUPS: usize = 16;
 
 /// A condition's key, and the partition that the producer has chosen for it.
 #[derive(Debug)]
