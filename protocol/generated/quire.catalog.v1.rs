@@ -90,6 +90,9 @@ pub struct Topic {
     /// By partition index.
     #[prost(message, repeated, tag = "9")]
     pub partitions: ::prost::alloc::vec::Vec<Partition>,
+    /// The partition counts before the present one, as far as they are known.
+    #[prost(uint32, repeated, tag = "10")]
+    pub earlier_counts: ::prost::alloc::vec::Vec<u32>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Partition {
@@ -326,6 +329,17 @@ pub struct TopicReport {
     /// Whether there is a topic that the user may not describe. It takes no prefix, because requests could then spell out the names.
     #[prost(bool, tag = "5")]
     pub has_hidden_topics: bool,
+    /// Those of the copied topics that have grown.
+    #[prost(message, repeated, tag = "6")]
+    pub grown: ::prost::alloc::vec::Vec<GrownTopic>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GrownTopic {
+    #[prost(bytes = "vec", tag = "1")]
+    pub topic_id: ::prost::alloc::vec::Vec<u8>,
+    /// The partition counts before the present one.
+    #[prost(uint32, repeated, tag = "2")]
+    pub earlier_counts: ::prost::alloc::vec::Vec<u32>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReportedCopy {

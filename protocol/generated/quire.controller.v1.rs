@@ -129,7 +129,7 @@ pub mod request {
 pub struct KeysRequest {
     #[prost(bytes = "vec", tag = "1")]
     pub topic_id: ::prost::alloc::vec::Vec<u8>,
-    #[prost(oneof = "keys_request::Report", tags = "2, 3, 4")]
+    #[prost(oneof = "keys_request::Report", tags = "2, 3, 4, 5, 6")]
     pub report: ::core::option::Option<keys_request::Report>,
 }
 /// Nested message and enum types in `KeysRequest`.
@@ -143,7 +143,18 @@ pub mod keys_request {
         Named(u32),
         #[prost(message, tag = "4")]
         Found(super::FoundKeys),
+        /// The set of hashes on which no broker relies any more.
+        #[prost(uint32, tag = "5")]
+        Retired(u32),
+        #[prost(message, tag = "6")]
+        SourceCounts(super::SourceCounts),
     }
+}
+/// The earlier partition counts of a mirror's source.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SourceCounts {
+    #[prost(uint32, repeated, tag = "1")]
+    pub counts: ::prost::alloc::vec::Vec<u32>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FoundKeys {

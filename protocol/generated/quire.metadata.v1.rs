@@ -693,6 +693,9 @@ pub struct TopicKeys {
     /// The hash that had long been the only one when a key broke it, or the empty set.
     #[prost(uint32, tag = "7")]
     pub broken: u32,
+    /// The hashes that have left the set, and on which a broker with older metadata may still rely.
+    #[prost(uint32, tag = "8")]
+    pub retiring: u32,
 }
 /// The topic's name is free, and its logs stay.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -87,6 +87,18 @@ impl KeyHashes {
         KeyHashes(self.0 & other.0)
     }
 
+    /// Returns the hashes that either set has.
+    #[must_use]
+    pub fn union(self, other: KeyHashes) -> KeyHashes {
+        KeyHashes(self.0 | other.0)
+    }
+
+    /// Returns the hashes that `other` lacks.
+    #[must_use]
+    pub fn difference(self, other: KeyHashes) -> KeyHashes {
+        KeyHashes(self.0 & !other.0)
+    }
+
     /// Removes a hash.
     pub fn remove(&mut self, hash: KeyHash) {
         self.0 &= !KeyHashes::from(hash).0;

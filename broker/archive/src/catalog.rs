@@ -79,6 +79,8 @@ pub struct CatalogTopic {
     pub creator: Option<Arc<str>>,
     /// The partitions, by index.
     pub partitions: Vec<CatalogPartition>,
+    /// The partition counts before the present one, as far as they are known.
+    pub earlier_counts: Vec<u32>,
 }
 
 /// A partition of an archived topic.
@@ -310,6 +312,7 @@ impl CatalogTopic {
             created_at: self.created_at.0,
             creator: self.creator.as_deref().map(str::to_owned),
             partitions: partitions.collect(),
+            earlier_counts: self.earlier_counts.clone(),
         }
     }
 
@@ -331,6 +334,7 @@ impl CatalogTopic {
             created_at: Timestamp(topic.created_at),
             creator: topic.creator.map(Arc::from),
             partitions: partitions.collect::<Option<_>>()?,
+            earlier_counts: topic.earlier_counts,
         })
     }
 }
@@ -363,6 +367,7 @@ mod tests {
             inherited: ["retention.ms".into()].into(),
             created_at: Timestamp(4),
             creator: Some("shop".into()),
+            earlier_counts: Vec::new(),
             partitions: heads.map(|head| CatalogPartition { head, leader_epoch: LeaderEpoch(5) }).into(),
         };
         let producer = ProducerIdentity { id: ProducerId(6), epoch: ProducerEpoch(2) };

@@ -393,6 +393,7 @@ pub(crate) mod tests {
             inherited: BTreeSet::new(),
             created_at: Timestamp(5),
             creator: None,
+            earlier_counts: Vec::new(),
             partitions: vec![CatalogPartition { head, leader_epoch: LeaderEpoch(15) }],
         };
         Catalog { topics: vec![topic], ..Catalog::default() }

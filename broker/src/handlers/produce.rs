@@ -12,6 +12,7 @@ use quire_protocol::batch::{
     BatchError, BatchHeader, HEADER_LEN, Numbering, ProducerIdentity, TimestampType,
 };
 use quire_protocol::condition::{AppendCondition, ConditionalAttempt};
+use quire_protocol::key_layout::Placement;
 use quire_protocol::stream::{Acks, Opened, ProduceHeader};
 use quire_protocol::transaction::{TransactionErrorKind, TransactionNumber};
 use quire_protocol::{ErrorCode, LeaderEpoch, limits};
@@ -240,7 +241,15 @@ impl<'a> Appender<'a> {
             Bytes::copy_from_slice(&batch.bytes),
             false,
         ))
-        .await
+        .await?;
+
+        // The metadata that confirmed the placement may have lacked the topic's first key, for which no leader waits.
+        let Some(field) = self.condition.as_ref().and_then(|attempt| attempt.partition_count) else {
+            return Ok(());
+        };
+        let mut placement = Placement::decode(field);
+        placement.hashes = placement.hashes.intersection(batch.keys.fitting_hashes());
+        keys::check_placement(self.partition.caller, self.partition.id(), placement.encode())
     }
 
     /// Returns once the batch is in the shard's queue. The shard sends the result to `reply`.

@@ -9,7 +9,7 @@ use quire_engine::controller::image::{Acl, Topic};
 use quire_engine::controller::mirrors::MirrorRequest;
 use quire_engine::controller::{Image, Request};
 use quire_protocol::cut::SourcePoint;
-use quire_protocol::rpc::catalog::{PromotedPartition, Promotion, ReportedCopy, TopicReport};
+use quire_protocol::rpc::catalog::{GrownTopic, PromotedPartition, Promotion, ReportedCopy, TopicReport};
 use quire_protocol::{CollectBTree, Offset, TopicId, TopicPartition, is_internal_topic, limits};
 use quire_shard::error::{RequestError, Result};
 use tokio::time::timeout;
@@ -101,7 +101,13 @@ pub(crate) fn topic_report(caller: &Caller, standby_id: &str, copied: &BTreeSet<
         .selections()
         .iter()
         .filter(|selection| selection.is_promoted && *selection.cluster_id == *standby_id);
+    let grown = copied.iter().filter_map(|id| {
+        let topic = image.topic(image.translate_id(*id)).filter(|topic| is_readable(&topic.name))?;
+        let earlier_counts = topic.earlier_counts().to_vec();
+        (!earlier_counts.is_empty()).then(|| GrownTopic { topic_id: id.0.to_vec(), earlier_counts })
+    });
     TopicReport {
+        grown: grown.collect(),
         cluster_id: image.cluster_id().unwrap_or_default().to_owned(),
         deleted_ids: deleted.map(|id| id.0.to_vec()).collect(),
         copies: copies.chain(former_copies).collect(),

@@ -1,8 +1,10 @@
 //! Keeps the stored [layout](KeyLayout) of each topic true of all its records.
 //!
 //! A leader checks the keys of a batch while it validates the batch. If they rule out a hash, the controller stores that before the leader
-//! appends the batch. That happens for the first key, and up to three more times. `scan` checks the records that are older than the layout.
+//! appends the batch. That happens for the first key, and up to three more times. If a reader may rely on the hash, the leader also waits
+//! until the other brokers have the change (`retiring`). `scan` checks the records that are older than the layout.
 
+mod retiring;
 mod scan;
 
 use std::collections::BTreeSet;
@@ -13,11 +15,12 @@ use bytes::Bytes;
 use quire_base::tasks::blocking;
 use quire_base::threads::spawn_task;
 use quire_engine::controller::image::Topic;
+use quire_engine::controller::image::keys::TopicKeys;
 use quire_engine::controller::topics::keys::{self, FoundKeys, KeysReport, KeysRequest};
 use quire_engine::controller::{Feature, Image, Request};
 use quire_host::metadata_log::Metadata;
 use quire_protocol::batch::{self, BatchHeader};
-use quire_protocol::key_hash::KeyHash;
+use quire_protocol::key_hash::{KeyHash, KeyHashes};
 use quire_protocol::key_layout::{KeyCheck, KeyLayout};
 use quire_protocol::sync::lock;
 use quire_protocol::{PartitionIndex, Timestamp, TopicId, TopicPartition};
@@ -25,6 +28,7 @@ use quire_shard::error::{RequestError, Result};
 use quire_shard::{Partitions, Permit};
 use tokio::time::{sleep, timeout};
 
+use crate::archive::reader::ArchiveReader;
 use crate::cluster::ClusterView;
 use crate::shutdown::Stopping;
 
@@ -36,6 +40,8 @@ const OPTIONAL_PROPOSAL_TIME_MAX: Duration = Duration::from_secs(3);
 
 pub(crate) struct KeyLayouts {
     cluster: ClusterView,
+    /// The brokers' session timeout.
+    session: Duration,
     /// Each batch of a topic without a layout holds a clone until it is written. A scan replaces it, and waits for those batches.
     unchecked: Mutex<Arc<()>>,
 }
@@ -48,7 +54,7 @@ pub(crate) enum KeyWatch {
     Nothing,
     /// The topic has no layout yet.
     Unchecked(Arc<()>),
-    /// The validation adds the batch's keys to `check`.
+    /// The validation adds the batch's keys to `check`. `known` includes the retiring hashes.
     Checked { check: KeyCheck, known: KeyLayout },
 }
 
@@ -65,6 +71,14 @@ impl KeyWatch {
         matches!(self, KeyWatch::Checked { check, known } if !known.covers(&check.layout))
     }
 
+    /// Returns the hashes that the batch has not ruled out.
+    pub(crate) fn fitting_hashes(&self) -> KeyHashes {
+        match self {
+            KeyWatch::Checked { check, .. } => check.layout.hashes,
+            KeyWatch::Nothing | KeyWatch::Unchecked(_) => KeyHashes::ALL,
+        }
+    }
+
     /// Returns the permit for the batch's append. A scan waits for the permits of unchecked batches.
     pub(crate) fn attach_to(self, permit: Permit) -> Permit {
         match self {
@@ -77,11 +91,14 @@ impl KeyWatch {
 impl KeyLayouts {
     pub(crate) fn start(
         cluster: &ClusterView,
+        session: Duration,
         partitions: Partitions,
+        archive: Arc<ArchiveReader>,
         stopping: &Stopping,
     ) -> Arc<KeyLayouts> {
-        let layouts = Arc::new(KeyLayouts { cluster: cluster.clone(), unchecked: Mutex::default() });
-        spawn_task("key scans", scan::run(Arc::clone(&layouts), partitions, stopping.clone()));
+        let layouts = Arc::new(KeyLayouts { cluster: cluster.clone(), session, unchecked: Mutex::default() });
+        retiring::serve(cluster);
+        spawn_task("key scans", scan::run(Arc::clone(&layouts), partitions, archive, stopping.clone()));
         layouts
     }
 
@@ -94,7 +111,8 @@ impl KeyLayouts {
         })
     }
 
-    /// Returns once the stored layout covers the keys of this batch. Fails if no controller responds.
+    /// Returns once the stored layout covers the keys of this batch, and no broker relies on a hash that they break.
+    /// Fails if no controller responds.
     pub(crate) async fn store(
         &self,
         id: TopicPartition,
@@ -111,22 +129,38 @@ impl KeyLayouts {
                 });
                 let check = check.await;
                 if known.covers(&check.layout) {
-                    return;
+                    return None;
                 }
 
-                let found = FoundKeys { are_dead_letters, ..found_by(&check, BTreeSet::new()) };
-                self.report(id.topic, KeysReport::Found(found)).await;
-                if matches!(self.watch(id), KeyWatch::Checked { known, .. } if !known.covers(&check.layout)) {
-                    sleep(STORE_RETRY_PAUSE).await;
-                } else {
-                    return;
+                let is_missing =
+                    || self.keys_of(id.topic).is_some_and(|keys| !keys.layout.covers(&check.layout));
+                if is_missing() {
+                    let found = FoundKeys { are_dead_letters, ..found_by(&check, BTreeSet::new()) };
+                    self.report(id.topic, KeysReport::Found(found)).await;
                 }
+                if !is_missing() {
+                    return Some(check.layout.hashes);
+                }
+                sleep(STORE_RETRY_PAUSE).await;
             }
+            None
         };
-        let stored = timeout(STORE_TIME_MAX, storing).await;
-        stored.map_err(|_| {
+        let fitting = timeout(STORE_TIME_MAX, storing).await.map_err(|_| {
             RequestError::unavailable("no controller has stored which partitioners fit the topic's keys")
-        })
+        })?;
+
+        if let Some((fitting, keys)) = fitting.zip(self.keys_of(id.topic))
+            && !fitting.contains(keys.retiring)
+        {
+            retiring::wait_for_brokers(&self.cluster, self.session, id.topic, keys.retiring).await;
+            // Without this report, the next such batch only asks the brokers again.
+            let _ = timeout(
+                OPTIONAL_PROPOSAL_TIME_MAX,
+                self.report(id.topic, KeysReport::Retired(keys.retiring)),
+            )
+            .await;
+        }
+        Ok(())
     }
 
     /// Stores the hash of a producer, if that can decide the topic's.
@@ -146,6 +180,10 @@ impl KeyLayouts {
         let _ = self.cluster.metadata.changes().wait_for(has_ended).await;
     }
 
+    fn keys_of(&self, id: TopicId) -> Option<Arc<TopicKeys>> {
+        self.cluster.metadata.image().topic(id)?.keys.clone()
+    }
+
     /// Returns whether the controller has accepted the report.
     async fn report(&self, id: TopicId, report: KeysReport) -> bool {
         self.cluster.metadata.propose(Request::Keys(KeysRequest { id, report })).await.is_ok()
@@ -157,7 +195,8 @@ fn watch_in(image: &Image, id: TopicPartition) -> Option<KeyWatch> {
     let Some(topic) = image.topic(id.topic).filter(|topic| topic.partitions.len() > 1) else {
         return Some(KeyWatch::Nothing);
     };
-    let check = start_check(topic, id.partition)?;
+    let mut check = start_check(topic, id.partition)?;
+    check.layout.hashes = check.layout.hashes.union(topic.keys.as_ref()?.retiring);
     Some(match check.layout.hashes.is_empty() {
         true => KeyWatch::Nothing,
         false => KeyWatch::Checked { known: check.layout.clone(), check },

@@ -1,6 +1,7 @@
 //! Checks the keys that a topic had before its layout: those of an older topic, a promoted mirror or a restored topic.
 //!
-//! Each leader reads its partitions once. All scans of a broker take turns, so a small topic does not wait for a large one.
+//! Each leader reads its partitions once, with the records that only the archive has. All scans of a broker take turns, so a small topic
+//! does not wait for a large one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -8,6 +9,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use quire_base::budget::Account;
 use quire_base::tasks::blocking;
 use quire_engine::controller::image::Topic;
 use quire_engine::controller::topics::keys::KeysReport;
@@ -17,6 +19,7 @@ use quire_protocol::batch::{self, BatchHeader};
 use quire_protocol::frame::{self, FrameHeader};
 use quire_protocol::key_layout::KeyCheck;
 use quire_protocol::sync::lock;
+use quire_protocol::transaction::IsolationLevel;
 use quire_protocol::{CollectBTree, Offset, PartitionIndex, TopicId, TopicPartition};
 use quire_shard::{PartitionHandle, Partitions};
 use quire_storage::{Residency, Slice};
@@ -24,6 +27,7 @@ use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 
 use super::{KeyLayouts, found_by, start_check};
+use crate::archive::reader::{ArchiveReader, ArchivedLog};
 use crate::shutdown::Stopping;
 
 const READ_BYTES: usize = 1024 * 1024;
@@ -37,6 +41,8 @@ const RETRY_PAUSE_MAX: Duration = Duration::from_secs(10 * 60);
 struct Scanner {
     layouts: Arc<KeyLayouts>,
     partitions: Partitions,
+    archive: Arc<ArchiveReader>,
+    archive_blocks: Account,
     /// The lock is fair.
     turn: Mutex<()>,
     /// The tokens of unchecked batches that a scan has replaced, until those batches are written.
@@ -44,9 +50,22 @@ struct Scanner {
 }
 
 /// Scans the partitions that this broker leads, until it stops.
-pub(super) async fn run(layouts: Arc<KeyLayouts>, partitions: Partitions, mut stopping: Stopping) {
+pub(super) async fn run(
+    layouts: Arc<KeyLayouts>,
+    partitions: Partitions,
+    archive: Arc<ArchiveReader>,
+    mut stopping: Stopping,
+) {
     let mut images = layouts.cluster.metadata.changes();
-    let scanner = Scanner { layouts, partitions, turn: Mutex::default(), replaced: Default::default() };
+    let archive_blocks = archive.open_account("key scans");
+    let scanner = Scanner {
+        layouts,
+        partitions,
+        archive,
+        archive_blocks,
+        turn: Mutex::default(),
+        replaced: Default::default(),
+    };
     let mut scans = FuturesUnordered::new();
     // Whether each topic that is being scanned has changed meanwhile.
     let mut running = BTreeMap::<TopicId, bool>::new();
@@ -159,27 +178,56 @@ impl Scanner {
         }
     }
 
+    /// Returns `None` if the log cannot be read now.
     async fn scan_log(&self, log: &PartitionHandle, mut check: KeyCheck) -> Option<KeyCheck> {
-        // A download of the whole archive would cost too much. Its records may have keys, so no command takes murmur2 in silence.
-        check.layout.has_keys |= log.log_start() < log.reader().log_start();
+        // Every hash fits the keys of a single partition.
+        if check.partitions == 1 {
+            return Some(check);
+        }
+        // After a restore or a recovery, the log's end is known only once the log continues the archive.
+        if self.layouts.cluster.metadata.image().must_adopt(log.id()) || !log.is_continuing_archive() {
+            return None;
+        }
 
         let (mut next, end) = (Offset::ZERO, log.reader().end_offset());
-        while next.max(log.reader().log_start()) < end && !check.layout.hashes.is_empty() {
+        while next.max(log.log_start()) < end && !check.layout.hashes.is_empty() {
             let _turn = self.turn.lock().await;
-            let (started, log) = (Instant::now(), log.clone());
-            let read = blocking(move || {
-                let reader = log.reader();
-                let slice =
-                    reader.read(next.max(reader.log_start()), READ_BYTES, end, Residency::Any).ok()?;
+            let started = Instant::now();
+            let slice;
+            (slice, next) = self.read(log, next.max(log.log_start()), end).await?;
+            let checking = blocking(move || {
                 check_frames(&slice, &mut check);
-                Some((check, if slice.bytes == 0 { end } else { slice.next_offset }))
+                check
             });
-            (check, next) = read.await?;
+            check = checking.await;
             if next < end {
                 sleep(started.elapsed() * PAUSE_FACTOR).await;
             }
         }
         Some(check)
+    }
+
+    /// Returns the next frames from the archive or the disk, and the offset after them.
+    async fn read(&self, log: &PartitionHandle, from: Offset, end: Offset) -> Option<(Slice, Offset)> {
+        // Loaded first, so that the local read fails if records move to the archive meanwhile.
+        let local_start = log.reader().log_start();
+        if from < local_start
+            && let Some(archived) = ArchivedLog::new(&self.archive, &self.archive_blocks, log)
+        {
+            let (block, _held) = archived.find_block(from, None).await.ok()??;
+            let offsets = from..block.offsets().end.min(archived.end);
+            return Some((
+                block.read(offsets.clone(), usize::MAX, IsolationLevel::ReadUncommitted),
+                offsets.end,
+            ));
+        }
+
+        let reader = log.reader().clone();
+        let slice =
+            blocking(move || reader.read(from.max(local_start), READ_BYTES, end, Residency::Any).ok())
+                .await?;
+        let next = if slice.bytes == 0 { end } else { slice.next_offset };
+        Some((slice, next))
     }
 }
 

@@ -33,7 +33,7 @@ impl MirrorAdmin {
         Ok((metadata, topics))
     }
 
-    /// Returns whether the source has sent a report.
+    /// Returns whether the source has sent a report. The mirrors get its earlier partition counts at once.
     pub(super) async fn add_report(
         &self,
         source: &Source,
@@ -43,6 +43,7 @@ impl MirrorAdmin {
         let copied = Vec::from_iter(topics.copied_ids(&image));
         match source.topic_report(image.cluster_id().unwrap_or_default(), &copied).await? {
             Some((cluster_id, report)) if cluster_id == topics.cluster_id => {
+                self.follow_earlier_counts(&cluster_id, &report).await;
                 topics.report = report;
                 Ok(true)
             }

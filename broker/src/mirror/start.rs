@@ -96,15 +96,19 @@ impl MirrorAdmin {
         Ok(metadata)
     }
 
-    /// Has a Quire source note the mirrors among these topics at once, so that a purge there names this cluster.
+    /// Has a Quire source note the mirrors among these topics at once, so that a purge there names this cluster. The mirrors
+    /// get their earlier partition counts from the response.
     pub(crate) async fn announce_copies(&self, source: &str, names: &[String]) {
         let image = self.mirrors.cluster.metadata.image();
         let ids = Vec::from_iter(
             names.iter().filter_map(|name| image.topic_named(name)?.active_mirror()?.topic_id),
         );
-        if let Ok(source) = self.source(source) {
-            // The controller's rounds repeat the note.
-            let _ = source.topic_report(image.cluster_id().unwrap_or_default(), &ids).await;
+        // The controller's rounds repeat both steps.
+        if let Ok(source) = self.source(source)
+            && let Ok(Some((cluster_id, report))) =
+                source.topic_report(image.cluster_id().unwrap_or_default(), &ids).await
+        {
+            self.follow_earlier_counts(&cluster_id, &report).await;
         }
     }
 

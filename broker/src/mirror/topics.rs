@@ -1,4 +1,4 @@
-//! On the active controller: adds the partitions that the source has added.
+//! Follows the partition counts of a source. The active controller adds the partitions that the source has added.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,10 +8,12 @@ use quire_base::tasks::join_all;
 use quire_engine::controller::Request;
 use quire_engine::controller::image::Topic;
 use quire_engine::controller::mirrors::MirrorRequest;
+use quire_engine::controller::topics::keys::{self, KeysReport, KeysRequest};
+use quire_engine::mirror::reconcile::TopicReport;
 use quire_engine::mirror::{SourceIdentity, find_mismatch};
 use quire_host::metadata_log::{Metadata, ProposeError};
 use quire_protocol::advice::Sentence;
-use quire_protocol::{CollectBTree, TopicId, sentence};
+use quire_protocol::{CollectBTree, Timestamp, TopicId, sentence};
 
 use super::admin::{MirrorAdmin, copying_by_source, topic_names};
 
@@ -30,6 +32,25 @@ impl MirrorAdmin {
             let warnings =
                 join_all(sources.iter().map(|(source, topics)| self.add_partitions(source, topics))).await;
             self.warnings.send_replace(warnings.into_iter().flatten().collect_map());
+        }
+    }
+
+    /// Stores the earlier partition counts that a source reports. After a promotion, a hash fits the copied keys only by those counts.
+    pub(super) async fn follow_earlier_counts(&self, cluster_id: &str, report: &TopicReport) {
+        let local = &self.mirrors.cluster.metadata;
+        let image = local.image();
+        let requests = Vec::from_iter(image.mirrored_topics().filter_map(|topic| {
+            let mirror = topic.active_mirror().filter(|mirror| *mirror.cluster_id == *cluster_id)?;
+            let counts = report.earlier_counts.get(&mirror.topic_id?)?;
+            let request = KeysRequest { id: topic.id, report: KeysReport::SourceCounts(counts.clone()) };
+            keys::decide(&image, Timestamp::NONE, &request).map(|_| request)
+        }));
+
+        for request in requests {
+            // The next round tries again.
+            if local.propose(Request::Keys(request)).await.is_err() {
+                return;
+            }
         }
     }
 

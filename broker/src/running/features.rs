@@ -127,7 +127,13 @@ pub(super) fn start(
         clock: clock.clone(),
     };
     let archive = archive::start(archive, stopping);
-    let key_layouts = KeyLayouts::start(cluster, partitions.clone(), stopping);
+    let key_layouts = KeyLayouts::start(
+        cluster,
+        settings.cluster.session,
+        partitions.clone(),
+        archive.reader.clone(),
+        stopping,
+    );
     let shares = ShareOptions {
         key_layouts: key_layouts.clone(),
         cluster: cluster.clone(),

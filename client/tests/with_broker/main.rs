@@ -17,7 +17,6 @@ mod flushing;
 mod grouping;
 mod growing;
 mod health;
-mod key_layouts;
 mod managing;
 mod migrating;
 mod mirroring;

@@ -36,6 +36,8 @@ pub struct TopicReport {
     pub promoted_prefixes: Vec<String>,
     /// Whether the source has topics that its user may not describe; `None` if it does not say.
     pub has_hidden_topics: Option<bool>,
+    /// The earlier partition counts of the copied topics that have grown, by the source's id.
+    pub earlier_counts: BTreeMap<TopicId, Vec<u32>>,
 }
 
 /// A topic that the source has copied from this cluster.

@@ -390,6 +390,7 @@ fn build_catalog(image: &Image, mut cut: Option<Cut>) -> Catalog {
             created_at: topic.created_at,
             creator: topic.creator.clone(),
             partitions: partitions.collect(),
+            earlier_counts: topic.earlier_counts().to_vec(),
         }
     });
     let unarchived =

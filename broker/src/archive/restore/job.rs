@@ -15,13 +15,15 @@ use quire_archive::select::find_whole_point;
 use quire_archive::{ArchiveError, names};
 use quire_base::random::random;
 use quire_engine::controller::image::archive::ArchiveChange;
+use quire_engine::controller::image::keys::TopicKeys;
 use quire_engine::controller::image::logins::{LoginRecord, Series, User};
 use quire_engine::controller::topics::restore::unplaced_partitions;
-use quire_engine::controller::{ConfigNotes, Record, Request};
+use quire_engine::controller::{ConfigNotes, Feature, Record, Request};
 use quire_host::clock::Clock;
 use quire_host::metadata_log::Metadata;
 use quire_protocol::advice::Sentence;
 use quire_protocol::archive::ArchiveHead;
+use quire_protocol::key_layout::KeyLayout;
 use quire_protocol::{CollectBTree, PartitionIndex, TopicId, TopicPartition, limits, sentence};
 use quire_shard::error::{RequestError, Result};
 use tokio::sync::watch;
@@ -271,9 +273,19 @@ impl RestoreJob {
         }
     }
 
-    pub(super) fn creation_records(&self, topic: &CatalogTopic, heads: Heads) -> [Record; 2] {
-        let CatalogTopic { id, name, replicas, settings, inert, inherited, created_at, creator, partitions } =
-            topic.clone();
+    pub(super) fn creation_records(&self, topic: &CatalogTopic, heads: Heads) -> Vec<Record> {
+        let CatalogTopic {
+            id,
+            name,
+            replicas,
+            settings,
+            inert,
+            inherited,
+            created_at,
+            creator,
+            partitions,
+            earlier_counts,
+        } = topic.clone();
         let mut notes = ConfigNotes { inert, inherited, is_auto_created: false };
         if self.options.replicas.is_some() {
             notes.set_uncapped_replicas(None);
@@ -289,7 +301,15 @@ impl RestoreJob {
             creator,
             origin: None,
         };
-        [creation, Record::Archive(ArchiveChange::Heads(heads))]
+        let mut records = vec![creation, Record::Archive(ArchiveChange::Heads(heads))];
+
+        // A controller of 0.2.0 would refuse the topic with this record.
+        if !earlier_counts.is_empty() && self.archive.cluster.metadata.image().supports(Feature::KeyLayouts) {
+            let layout = KeyLayout { earlier_counts: earlier_counts.into(), ..KeyLayout::default() };
+            let keys = Arc::new(TopicKeys { layout, ..TopicKeys::default() });
+            records.push(Record::TopicKeysChanged { cluster_id: self.archive.cluster_id.clone(), id, keys });
+        }
+        records
     }
 
     async fn mark_restored(&self, topic: &CatalogTopic) -> Result<()> {

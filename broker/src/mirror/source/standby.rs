@@ -89,6 +89,9 @@ impl Source {
             has_hidden_topics: Some(sent.has_hidden_topics),
             ..TopicReport::default()
         };
+        for topic in sent.grown {
+            report.earlier_counts.insert(decode(&topic.topic_id)?, topic.earlier_counts);
+        }
         for copy in sent.copies {
             report.copies.entry(decode(&copy.source_topic_id)?).or_default().push(ReportedCopy {
                 id: decode(&copy.topic_id)?,

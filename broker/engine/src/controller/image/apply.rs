@@ -78,12 +78,16 @@ impl Image {
                         let earlier = keys.layout.earlier_counts.iter().copied();
                         keys.layout.earlier_counts = earlier.chain([topic.partitions.len() as u32]).collect();
                     }
-                    topic.add_partitions(partitions)
+                    topic.add_partitions(partitions)?;
+                    if !topic.may_have_key_layout() {
+                        topic.forget_checked_keys();
+                    }
+                    Ok(())
                 });
             }
             Record::TopicKeysChanged { id, keys, .. } => {
                 return self.change_topic(*id, |topic| {
-                    topic.keys = topic.may_have_key_layout().then(|| Arc::clone(keys));
+                    topic.keys = Some(Arc::clone(keys));
                     Ok(())
                 });
             }
@@ -101,12 +105,13 @@ impl Image {
             Record::MirrorChanged { id, change } => {
                 self.forget_promoted_standby(*id, change);
                 return self.change_topic(*id, |topic| {
+                    let was_checked = topic.may_have_key_layout();
                     Arc::make_mut(topic.mirror.get_or_insert_default()).apply(change);
                     if matches!(change, MirrorChange::Returned(_)) {
                         topic.replace_origin(Origin::Returned);
                     }
-                    if !topic.may_have_key_layout() {
-                        topic.keys = None;
+                    if was_checked && !topic.may_have_key_layout() {
+                        topic.forget_checked_keys();
                     }
                     Ok(())
                 });

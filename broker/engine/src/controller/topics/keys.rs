@@ -6,6 +6,8 @@
 //!            BeginScan                              each partition was scanned, or no hash is left
 //!  unknown ────────────► leaders check new records ───────────────────────────────────────────────► known
 //! ```
+//!
+//! A mirror and a restored topic start in the middle, with the earlier partition counts of their source.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,7 +16,6 @@ use quire_protocol::key_hash::{KeyHash, KeyHashes};
 use quire_protocol::rpc::controller::{self as sent, keys_request};
 use quire_protocol::{CollectBTree, PartitionIndex, Timestamp, TopicId, is_internal_topic};
 
-use crate::controller::image::Topic;
 use crate::controller::image::keys::TopicKeys;
 use crate::controller::image::records::{DecodeError, decode_topic_id};
 use crate::controller::{Feature, Image, Record};
@@ -40,6 +41,10 @@ pub enum KeysReport {
     Named(KeyHash),
     /// A leader has checked records.
     Found(FoundKeys),
+    /// No broker relies on these hashes any more.
+    Retired(KeyHashes),
+    /// A mirror's source has had these partition counts.
+    SourceCounts(Vec<u32>),
 }
 
 /// The result of a leader's check.
@@ -66,17 +71,32 @@ pub(super) fn of_new_topic(image: &Image, id: TopicId, name: &str) -> Option<Rec
 
 /// Returns no record if the report changes nothing.
 pub fn decide(image: &Image, now: Timestamp, request: &KeysRequest) -> Option<Record> {
-    let topic = image.replicated_topic(request.id).filter(|topic| topic.may_have_key_layout())?;
+    let topic = image.replicated_topic(request.id).filter(|_| image.supports(Feature::KeyLayouts))?;
     let known = topic.keys.as_deref();
     let mut keys = match (&request.report, known) {
-        (KeysReport::BeginScan, None) if image.supports(Feature::KeyLayouts) => before_scan(topic),
+        (KeysReport::SourceCounts(counts), _) if topic.active_mirror().is_some() => {
+            TopicKeys::before_scan(topic, &[topic.earlier_counts(), counts].concat())
+        }
+        _ if !topic.may_have_key_layout() => return None,
+        // Every hash fits the keys of a single partition.
+        (KeysReport::BeginScan, None) if topic.partitions.len() == 1 => TopicKeys::default(),
+        (KeysReport::BeginScan, None) => TopicKeys::before_scan(topic, &[]),
         (KeysReport::Named(hash), Some(known)) => with_named(known.clone(), *hash),
         (KeysReport::Found(found), Some(known)) if found.partitions as usize == topic.partitions.len() => {
             with_found(known.clone(), now, found)
         }
+        (KeysReport::Retired(hashes), Some(known)) => {
+            TopicKeys { retiring: known.retiring.difference(*hashes), ..known.clone() }
+        }
         _ => return None,
     };
 
+    // Before the first key, a read covers the partitions of all hashes, and a conditional append gets the new set from the controller.
+    if let Some(before) = topic.key_layout()
+        && (before.has_keys || keys.layout.hashes.is_empty())
+    {
+        keys.retiring = keys.retiring.union(before.hashes.difference(keys.layout.hashes));
+    }
     if keys.layout.hashes.only().is_some() && keys.unscanned.is_empty() {
         keys.decided_at.get_or_insert(now);
     }
@@ -86,17 +106,6 @@ pub fn decide(image: &Image, now: Timestamp, request: &KeysRequest) -> Option<Re
         id: topic.id,
         keys: Arc::new(keys),
     })
-}
-
-/// Every hash fits the keys of a single partition.
-fn before_scan(topic: &Topic) -> TopicKeys {
-    if topic.partitions.len() == 1 {
-        return TopicKeys::default();
-    }
-    TopicKeys {
-        unscanned: topic.partitions.iter().map(|partition| partition.index).collect_set(),
-        ..TopicKeys::default()
-    }
 }
 
 /// A few keys fit several hashes by chance, so the hash that a producer names decides between them. It counts once the topic has a key.
@@ -136,6 +145,10 @@ impl KeysRequest {
         let report = match self.report {
             KeysReport::BeginScan => keys_request::Report::BeginScan(true),
             KeysReport::Named(hash) => keys_request::Report::Named(KeyHashes::from(hash).bits()),
+            KeysReport::Retired(hashes) => keys_request::Report::Retired(hashes.bits()),
+            KeysReport::SourceCounts(counts) => {
+                keys_request::Report::SourceCounts(sent::SourceCounts { counts })
+            }
             KeysReport::Found(found) => keys_request::Report::Found(sent::FoundKeys {
                 partitions: found.partitions,
                 hashes: found.hashes.bits(),
@@ -160,6 +173,10 @@ impl KeysRequest {
                 scanned: found.scanned.into_iter().map(PartitionIndex).collect_set(),
                 are_dead_letters: found.are_dead_letters,
             })),
+            Some(keys_request::Report::Retired(bits)) => {
+                Some(KeysReport::Retired(KeyHashes::from_bits(bits)))
+            }
+            Some(keys_request::Report::SourceCounts(sent)) => Some(KeysReport::SourceCounts(sent.counts)),
             None => None,
         };
         Ok(KeysRequest {

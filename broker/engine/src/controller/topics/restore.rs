@@ -2,17 +2,20 @@
 //!
 //! The lost cluster went on after its last catalog, and its clients may still run. Leader epochs and producer ids therefore skip a range.
 
+use std::sync::Arc;
+
 use quire_protocol::{LeaderEpoch, PartitionIndex, is_internal_topic, limits};
 
 use crate::Random;
 use crate::controller::image::archive::ArchiveChange;
+use crate::controller::image::keys::TopicKeys;
 use crate::controller::image::logins::LoginRecord;
 use crate::controller::image::origin::{EPOCHS_SKIPPED, Origin};
 use crate::controller::image::settings::{MIN_ISR_KEY, requested_value_key};
 use crate::controller::image::{Image, Partition};
 use crate::controller::partitions::placement::new_partition;
 use crate::controller::refusal::Result;
-use crate::controller::{Record, Refusal, archive, topics};
+use crate::controller::{Feature, Record, Refusal, archive, topics};
 
 /// A restore skips this many producer ids. A broker drops a block that lies this far behind.
 pub const PRODUCER_IDS_SKIPPED: u64 = 1 << 32;
@@ -97,6 +100,13 @@ fn adapt(
         Record::Archive(ArchiveChange::Heads(heads)) => {
             heads.retain(|(id, _)| before.topic(id.topic).is_none() && image.partition(*id).is_some());
             !heads.is_empty()
+        }
+        // Only the earlier counts hold for the restored records. The leaders scan those for the rest.
+        Record::TopicKeysChanged { cluster_id, id, keys } => {
+            let Some(topic) = image.topic(*id) else { return Ok(None) };
+            *cluster_id = image.cluster_id.clone().unwrap_or_default();
+            *keys = Arc::new(TopicKeys::before_scan(topic, &keys.layout.earlier_counts));
+            before.topic(*id).is_none() && image.supports(Feature::KeyLayouts)
         }
         Record::ProducerIdsAllocated { next, .. } => {
             *next = image.next_producer_id().max(*next).saturating_add(PRODUCER_IDS_SKIPPED);

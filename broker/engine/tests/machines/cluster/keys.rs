@@ -1,6 +1,7 @@
 //! The stored facts about a topic's keys.
 
 use quire_engine::controller::Level;
+use quire_engine::controller::mirrors::{MirrorRequest, StartMirror};
 use quire_engine::controller::topics::keys::{self, FoundKeys, KeysReport, KeysRequest};
 use quire_protocol::key_hash::{KeyHash, KeyHashes};
 use quire_protocol::key_layout::KeyLayout;
@@ -23,6 +24,11 @@ impl Cluster {
     fn layout(&self, id: TopicId) -> Option<KeyLayout> {
         let image = Image::decode_snapshot(&self.image().encode_snapshot()).expect("a snapshot");
         image.topic(id).expect("it exists").key_layout().cloned()
+    }
+
+    fn retiring(&self, id: TopicId) -> Option<u32> {
+        let image = Image::decode_snapshot(&self.image().encode_snapshot()).expect("a snapshot");
+        Some(image.topic(id)?.keys.as_ref()?.retiring.bits())
     }
 
     fn hashes(&self, id: TopicId) -> Option<u32> {
@@ -55,6 +61,42 @@ fn the_set_only_shrinks() {
         cluster.report_keys(id, KeysReport::Found(found(reported, &[])));
         assert_eq!(cluster.hashes(id), Some(stored));
     }
+}
+
+#[test]
+fn a_hash_retires_if_a_reader_may_rely_on_it() {
+    let (mut cluster, id) = cluster_with_topic();
+    let steps = [
+        (KeysReport::Found(found(0b011, &[])), 0),
+        (KeysReport::Named(KeyHash::Crc32), 0b001),
+        (KeysReport::Found(found(0, &[])), 0b011),
+        (KeysReport::Retired(KeyHash::Murmur2.into()), 0b010),
+    ];
+    for (report, retiring) in steps {
+        cluster.report_keys(id, report);
+        assert_eq!(cluster.retiring(id), Some(retiring));
+    }
+
+    let id = cluster.keyed_topic("unfit");
+    cluster.report_keys(id, KeysReport::Found(found(0, &[])));
+    assert_eq!(cluster.retiring(id), Some(0b111));
+}
+
+#[test]
+fn a_mirror_keeps_its_own_and_its_sources_counts_and_has_no_layout() {
+    let mut cluster = Cluster::with_brokers(1, 1);
+    let topic = CreateTopic { partitions: 4, ..small_topic("t") };
+    let start = StartMirror { topic, source: "old".into(), cluster_id: "c".into(), ..StartMirror::default() };
+    cluster.request(Request::Mirror(MirrorRequest::Start(start)));
+    let id = cluster.image().topic_named("t").expect("it exists").id;
+
+    cluster.request(Request::Mirror(MirrorRequest::AddPartitions { id, partitions: 6 }));
+    cluster.report_keys(id, KeysReport::SourceCounts(vec![5, 0, 2, 5, 6, 9]));
+    cluster
+        .report_keys(id, KeysReport::Found(FoundKeys { partitions: 6, ..found(0b001, &[0, 1, 2, 3, 4, 5]) }));
+    let keys = cluster.image().topic(id).and_then(|topic| topic.keys.clone()).expect("it has counts");
+    assert_eq!((&*keys.layout.earlier_counts, keys.unscanned.len()), (&[2, 4, 5][..], 6));
+    assert_eq!(cluster.layout(id), None);
 }
 
 #[test]
