@@ -159,7 +159,7 @@ pub(super) fn host_name() -> String {
     rustix::system::uname().nodename().to_string_lossy().into_owned()
 }
 
-pub(super) fn is_free_udp(address: SocketAddr) -> io::Result<()> {
+fn is_free_udp(address: SocketAddr) -> io::Result<()> {
     UdpSocket::bind(address).map(drop)
 }
 

@@ -3,6 +3,7 @@
 //! The first broker keeps its data in the data directory itself, and the others in its subdirectories `broker-2`, `broker-3`
 //! and so on. A standalone broker therefore grows into a cluster without moving a file.
 
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -125,9 +126,14 @@ impl Cluster {
         self.ready_in
     }
 
+    /// Returns the addresses at which native clients reach the brokers.
+    pub(super) fn native_addresses(&self) -> Vec<SocketAddr> {
+        self.brokers().map(|broker| connect_address(broker.address())).collect()
+    }
+
     /// An administrator's profile with the addresses of all brokers.
     pub(super) fn profile(&self) -> Profile {
-        let addresses: Vec<_> = self.brokers().map(|it| connect_address(it.address()).to_string()).collect();
+        let addresses = Vec::from_iter(self.native_addresses().iter().map(SocketAddr::to_string));
         embedded::profile(self.first()).at(format!("quire://{}", addresses.join(",")))
     }
 

@@ -136,7 +136,7 @@ pub async fn run(name: Option<&str>, args: &DevArgs) -> Result<Exit, Failure> {
     let brokers = cluster.local_brokers();
     let announce = async {
         let archive = archive::set_up(args, &cluster).await?;
-        let profile = WrittenProfile::write(name, &cluster, args.ephemeral)?;
+        let profile = WrittenProfile::write(name, &cluster, args.ephemeral).await?;
         if !profile.is_in_use() {
             set_cluster(&ClusterChoice { profile: Some(profile.name.clone()), ..ClusterChoice::default() });
         }

@@ -10,7 +10,6 @@ use quire_command::{choice, output};
 
 use super::cluster::Cluster;
 use super::profile;
-use crate::embedded;
 
 /// The profile that `quire dev` wrote. For an ephemeral broker, dropping it undoes the changes.
 pub(super) struct WrittenProfile {
@@ -31,22 +30,23 @@ struct PreviousProfile {
 
 impl WrittenProfile {
     /// Writes the profile that `given` names, or one with a free name.
-    pub(super) fn write(
+    pub(super) async fn write(
         given: Option<&str>,
         cluster: &Cluster,
         is_ephemeral: bool,
     ) -> Result<WrittenProfile, Failure> {
-        let ours = embedded::connect_address(cluster.first().address());
+        let ours = &cluster.native_addresses();
         let file = given.filter(|given| choice::is_profile_file(given));
         let (name, path, is_default) = match file {
-            Some(file) => (file.to_owned(), profile::profile_file(file, ours)?, false),
+            Some(file) => (file.to_owned(), profile::profile_file(file, ours).await?, false),
             None => {
-                let name = profile::profile_name(given, ours)?;
-                let (path, is_default) = (Profile::path(&name)?, profile::becomes_default(&name, ours)?);
+                let name = profile::profile_name(given, ours).await?;
+                let (path, is_default) =
+                    (Profile::path(&name)?, profile::becomes_default(&name, ours).await?);
                 (name, path, is_default)
             }
         };
-        let before = is_ephemeral.then(|| PreviousProfile::read(&path, ours.to_string())).transpose()?;
+        let before = is_ephemeral.then(|| PreviousProfile::read(&path, ours[0].to_string())).transpose()?;
         let saved = choice::with_stored_transport(cluster.profile(), &path);
         saved.save(&path)?;
         if file.is_some() {

@@ -35,6 +35,19 @@ fn an_ephemeral_broker_restores_profiles_and_the_default() {
 }
 
 #[test]
+fn a_restart_keeps_its_profile_if_another_cluster_has_the_old_port() {
+    let (home, _) = Dev::start_in(Home::new(), &[]).stop();
+    let other = Dev::start();
+    let file = home.path().join("config/quire/profiles/dev.toml");
+    let stale = quire_client::Profile::load_file(&file).expect("it exists");
+    stale.at(other.ready["address"].as_str().expect("an address")).save(&file).expect("it is writable");
+
+    let dev = Dev::start_in(home, &[]);
+    assert_eq!((&dev.ready["profile"], &dev.ready["is_default"]), (&path(&file).into(), &true.into()));
+    dev.home.stdout(&["topic", "list"]);
+}
+
+#[test]
 fn a_profile_file_is_written_and_the_default_is_not_changed() {
     let home = Home::new();
     let file = home.path().join("test.toml");

@@ -121,8 +121,8 @@ impl Home {
 
     /// Returns the JSON of `quire cluster status`, even if the cluster is unhealthy.
     pub fn status(&self, flags: &[&str]) -> Value {
-        let json = self.stdout_unchecked(&[flags, &["cluster", "status", "--json"]].concat());
-        serde_json::from_str(&json).unwrap_or_else(|error| panic!("{error} in {json:?}"))
+        let ran = self.quire(&[flags, &["cluster", "status", "--json"]].concat()).assert();
+        serde_json::from_slice(&ran.get_output().stdout).unwrap_or_else(|error| panic!("{error} in {ran}"))
     }
 
     /// Expects success and parses each line of stdout as JSON.
