@@ -32,6 +32,7 @@ pub mod quantity;
 pub mod quota;
 pub mod release;
 pub mod replicate;
+pub mod retry;
 pub mod rng;
 pub mod rpc;
 pub mod sent_letters;

@@ -113,9 +113,17 @@ pub(crate) fn check(
         }
     }
     if found.is_allowed()
-        && let Some(reason) = access::explain_barring_origin(&image, requester, operation, resource)
+        && let Some(reason) = access::explain_guard(&image, requester, operation, resource)
     {
         return Ok((false, reason));
+    }
+    if image.is_granted_by_group(requester, operation, resource) {
+        return Ok((
+            true,
+            sentence!(
+                "it is a retry topic, and the user has this permission on its group and on its origins"
+            ),
+        ));
     }
     Ok((found.is_allowed(), access::explain(&image, requester, operation, resource, found)))
 }

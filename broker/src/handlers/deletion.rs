@@ -13,7 +13,7 @@ use quire_engine::controller::topics::undeletion::{SetAside, Undelete};
 use quire_engine::controller::{Image, Refusal, Request, Response};
 use quire_host::metadata_log::ProposeError;
 use quire_protocol::{
-    BrokerId, CollectBTree, ErrorCode, SET_ASIDE_INFIX, TopicId, is_internal_topic, limits,
+    BrokerId, CollectBTree, ErrorCode, SET_ASIDE_INFIX, TopicId, command, is_internal_topic, limits, sentence,
 };
 use quire_shard::error::{RequestError, Result, unexpected_response};
 use tokio::time::timeout;
@@ -25,6 +25,7 @@ use super::context::Context;
 use super::internal_topics::{self, TopicChange};
 use super::{describe, topics};
 use crate::audit::Event;
+use crate::findings::list_first;
 use crate::usage::topic_logs::TopicLogs;
 
 /// How long a request waits for the bucket, or for replicas to move. It is below the request timeout of clients.
@@ -41,6 +42,8 @@ pub(crate) struct PurgeRemains {
     pub(crate) archive_clusters: Option<Vec<String>>,
     /// The user and the address of each cluster that has copied the topics, by its id.
     pub(crate) standbys: BTreeMap<String, String>,
+    /// The dead-letter and retry topics that were erased too.
+    pub(crate) letter_topics: Vec<String>,
 }
 
 /// Deletes a topic. Its records are unreadable when this returns; its files are removed later.
@@ -75,7 +78,8 @@ pub(super) async fn ensure_deleted(caller: &Caller, topic: &Topic) -> Result<()>
     }
 }
 
-/// Erases every topic that has or had this name, from the disks and the bucket. A deleted topic's id selects only that one.
+/// Erases every topic that has or had this name, from the disks and the bucket, with its dead letters and retries. A deleted topic's id
+/// selects only that one.
 pub(crate) async fn purge(caller: &Caller, name: &str) -> Result<PurgeRemains> {
     let image = caller.image();
     let by_id = image.soft_deleted_topics().find(|topic| topic.id.to_string() == name);
@@ -95,7 +99,16 @@ pub(crate) async fn purge(caller: &Caller, name: &str) -> Result<PurgeRemains> {
         return Err(ProposeError::Refused(Refusal::UnknownTopic { name, nearest: None }).into());
     }
 
-    let change = PendingChange::begin(caller, || Event::change("topic.purge").on(name));
+    let copies = image.find_purged_copies(name, &ids);
+    refuse_mixed_copies(name, &copies.mixed)?;
+    ids.extend(copies.erased.iter().map(|topic| topic.id));
+    let letter_topics =
+        Vec::from_iter(copies.erased.iter().map(|topic| topic.name.to_string()).collect_set());
+
+    let change = PendingChange::begin(caller, || match letter_topics.is_empty() {
+        true => Event::change("topic.purge").on(name),
+        false => Event::change("topic.purge").on(name).with_detail("letter_topics", letter_topics.join(",")),
+    });
     change.finish(topics::propose(caller, Request::Deletion(DeletionRequest::Purge(ids.clone()))).await)?;
     tracing::info!(topic = name, principal = caller.principal, "topic purged");
 
@@ -113,9 +126,23 @@ pub(crate) async fn purge(caller: &Caller, name: &str) -> Result<PurgeRemains> {
     }
     Ok(PurgeRemains {
         standbys,
+        letter_topics,
         absent_brokers: holders.filter(|id| !image.is_active(*id)).collect_set(),
         archive_clusters: folders.ok().flatten(),
     })
+}
+
+/// A purge that left dead letters would not erase the records, and one that erased other topics' letters would lose jobs.
+fn refuse_mixed_copies(name: &str, mixed: &[&Arc<Topic>]) -> Result<()> {
+    let Some(first) = mixed.first() else { return Ok(()) };
+    let names = Vec::from_iter(mixed.iter().map(|topic| topic.name.to_string()).collect_set());
+    let why = sentence!(
+        "the dead letters or retries in {} may have records of {name:?}, and also of other topics; finish them, and purge each such \
+         topic first: {}",
+        list_first(&names),
+        command!("topic delete {} --purge", first.name)
+    );
+    Err(RequestError::new(ErrorCode::NotPossible, why))
 }
 
 /// Makes a soft-deleted topic available under `name`.

@@ -14,6 +14,7 @@ pub(crate) mod caller;
 pub(crate) mod cluster;
 pub(crate) mod consumer_group;
 pub(crate) mod context;
+pub(crate) mod dead_letters;
 pub(crate) mod defaults;
 pub(crate) mod deletion;
 pub(crate) mod describe;

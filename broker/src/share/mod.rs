@@ -2,6 +2,7 @@
 
 mod claims;
 pub(crate) mod dead_letters;
+pub(crate) mod letter_batch;
 mod partition;
 mod rejected;
 mod status;
@@ -62,7 +63,7 @@ pub(crate) struct Shares {
     warnings: LogThrottle,
     store: StateStore,
     claims: Claims,
-    dead_letters: DeadLetters,
+    pub(crate) dead_letters: DeadLetters,
     letter_writers: Arc<Budget>,
     memory: Arc<Budget>,
     accounts: ByGroup<String, Weak<GroupAccount>>,

@@ -225,7 +225,7 @@ impl LedShare {
     }
 
     pub(super) fn config(&self) -> ShareConfig {
-        self.shares.cluster.metadata.image().group_config(&self.account.group).share
+        self.shares.cluster.metadata.image().share_config(&self.account.group, self.log.id().topic)
     }
 
     /// Brings the machine up to date, changes it, and has the result stored. Returns `None` unless it is loaded.

@@ -51,7 +51,7 @@ impl LedShare {
         let destination = letters.prepare(group, self.log.id(), &config).await?;
         let offsets = due[0].first.max(self.log.log_start())..due[due.len() - 1].end;
         let mut batches = Vec::new();
-        if destination.takes_copies && !offsets.is_empty() {
+        if destination.needs_originals() && !offsets.is_empty() {
             let read_end;
             (batches, read_end) = match self.read_originals(offsets.clone()).await {
                 // No repair will come, so the record gets a letter with only headers.
@@ -65,8 +65,12 @@ impl LedShare {
                 range.first < range.end
             });
         }
-        let end = letters.write(&self.account, &destination, due.clone(), batches).await?;
-        self.change(|machine, _| machine.on_letters_appended(&due, end));
+
+        let to_build = due.clone();
+        let built = letters
+            .write(&self.account, &destination, move |batch| batch.build_due(&to_build, &batches))
+            .await?;
+        self.change(|machine, _| machine.on_letters_appended(&due, Offset(built.last.0 + 1)));
         Ok(())
     }
 

@@ -56,6 +56,10 @@ pub const SETTINGS: &[Setting] = &[
         .doc("The topics whose records this topic's dead letters have. Only a user who may read all of them can read this topic. \
               The brokers maintain the list in the dead-letter topics that they create. No change can remove a topic from it.")
         .kafka(InKafka::Absent),
+    noted(crate::retry::GROUP_SETTING, "", Values::Text)
+        .effect(Effect::Always)
+        .doc("The group whose retries this topic has. The brokers set it when they create the topic, and it cannot be changed.")
+        .kafka(InKafka::Absent),
     parsed(
         "delete.retention.ms",
         |c, v| parse_in_range(v, 0, LONG_MAX).map(|n| c.delete_retention = Duration::from_millis(n)),
@@ -72,7 +76,7 @@ pub const SETTINGS: &[Setting] = &[
         .kafka(InKafka::Absent),
     noted(dead_letter::TOPIC_SETTING, "false", Values::Flag)
         .effect(Effect::Always)
-        .doc("Share groups may write dead letters here."),
+        .doc("Groups may write dead letters here."),
     noted("file.delete.delay.ms", "60000", Values::Long(0)),
     noted("flush.messages", LONG_MAX_TEXT, Values::Long(1)).not_mirrored(),
     noted("flush.ms", LONG_MAX_TEXT, Values::Long(0)).not_mirrored(),

@@ -204,6 +204,12 @@ impl Controller {
                 })?
                 .1,
             ),
+            Request::PrepareRetries { group, origins, creator } => {
+                let retries =
+                    topics::dead_letters::Retries { group: &group, origins: &origins, creator: &creator };
+                let prepare = |image: &Image| Ok(((), retries.prepare(image, now, random)?));
+                empty_response(make_room_for(image, prepare)?.1)
+            }
             Request::ChangeQuotas(changes) => empty_response(quotas::change(image, changes)?),
             Request::IssueToken { hash, expires_at, issuer } => {
                 empty_response(access::tokens::issue(image, now, hash, expires_at, issuer)?)

@@ -95,6 +95,14 @@ pub enum Refusal {
         /// The refused change.
         what: &'static str,
     },
+    /// Another topic has the name of a group's retry topic.
+    #[error("topic \"{topic}\" has another purpose, but group {group:?} needs its name for retries")]
+    RetryTopicTaken {
+        /// The topic.
+        topic: Arc<str>,
+        /// The group.
+        group: String,
+    },
     /// Settings that the topic's archive does not allow.
     #[error("topic \"{topic}\" {why}")]
     ArchiveSettings {
@@ -501,6 +509,7 @@ impl Refusal {
             | Refusal::OlderBroker { .. }
             | Refusal::Mirror { .. }
             | Refusal::Protected { .. }
+            | Refusal::RetryTopicTaken { .. }
             | Refusal::BrokerHasDeletedTopic { .. }
             | Refusal::Restore { .. }
             | Refusal::Rotating

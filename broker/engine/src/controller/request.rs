@@ -239,12 +239,21 @@ pub enum Request {
     ChangeQuotas(Vec<QuotaChange>),
     /// Change the settings of a group.
     ChangeGroupConfig(ChangeGroupConfig),
-    /// Creates a share group's dead-letter topic if it is missing, and lets only the readers of an origin read it.
+    /// Creates a group's dead-letter topic if it is missing, and lets only the readers of an origin read it.
     PrepareDeadLetters {
         /// The group.
         group: String,
         /// The topic of the rejected records.
         origin: String,
+    },
+    /// Creates a group's retry topic if it is missing, and lets only the readers of these origins read it.
+    PrepareRetries {
+        /// The group.
+        group: String,
+        /// The topics whose records the retries have.
+        origins: Vec<String>,
+        /// The user to whose quota a new topic counts.
+        creator: String,
     },
     /// Store a token with which one broker can join.
     IssueToken {

@@ -171,6 +171,9 @@ impl Request {
                 remove: change.remove.iter().map(Into::into).collect(),
                 remove_roles: change.remove_roles.iter().map(Acl::to_stored).collect(),
             }),
+            Request::PrepareRetries { group, origins, creator } => {
+                Body::PrepareRetries(sent::PrepareRetries { group, origins, creator })
+            }
             Request::PrepareDeadLetters { group, origin } => {
                 Body::PrepareDeadLetters(sent::PrepareDeadLetters { group, origin })
             }
@@ -350,6 +353,9 @@ impl Request {
                     .map(Acl::from_stored)
                     .try_collect_set()?,
             }),
+            Body::PrepareRetries(sent::PrepareRetries { group, origins, creator }) => {
+                Request::PrepareRetries { group, origins, creator }
+            }
             Body::PrepareDeadLetters(sent::PrepareDeadLetters { group, origin }) => {
                 Request::PrepareDeadLetters { group, origin }
             }

@@ -1,4 +1,4 @@
-//! The group settings of Kafka 4.4 and one of Quire's own, with their defaults and ranges.
+//! The group settings of Kafka 4.4 and two of Quire's own, with their defaults and ranges.
 //!
 //! Kafka's brokers narrow the ranges with settings of their own. These ranges are fixed, and include Kafka's default ones.
 
@@ -13,8 +13,10 @@ use quire_protocol::{command, sentence};
 use super::OffsetReset;
 use crate::controller::check_topic_name;
 
-/// The setting that names a share group's topic for dead letters.
+/// The setting that names a group's topic for dead letters.
 pub const DEAD_LETTER_TOPIC: &str = "errors.deadletterqueue.topic.name";
+/// Quire's own setting that says whether a share group's retries go to its retry topic.
+pub const RETRY_TOPIC: &str = quire_protocol::retry::ENABLE_SETTING;
 /// The only setting whose value is a list.
 pub const RACK_TAGS: &str = "streams.rack.aware.assignment.tags";
 pub(super) const CONSUMER_HEARTBEAT: &str = "consumer.heartbeat.interval.ms";
@@ -76,7 +78,13 @@ pub const KEYS: &[Key] = &[
     key(CONSUMER_HEARTBEAT, "3000", HEARTBEATS, "The heartbeat interval with group.protocol=consumer."),
     key(CONSUMER_SESSION, "45000", SESSIONS, "The session timeout with group.protocol=consumer."),
     key(COPY_RECORD, "false", Values::Flag, "Whether a dead letter has the record's key, value and headers."),
-    key(DEAD_LETTER_TOPIC, "", Values::Text, "The topic for a share group's dead letters."),
+    key(RETRY_TOPIC, "false", Values::Flag, "Whether a share group's workers read its retry topic."),
+    key(
+        DEAD_LETTER_TOPIC,
+        "",
+        Values::Text,
+        "The topic for the dead letters of a share group or a worker pool.",
+    ),
     inert("share.assignment.interval.ms", "1000", NOT_NEGATIVE),
     inert("share.assignor.offload.enable", "true", Values::Flag),
     key(OFFSET_RESET, "latest", Values::Text, "Where a share group starts to read a topic."),

@@ -167,8 +167,11 @@ pub(super) fn is_allowed(
     operation: Operation,
     resource: Resource,
 ) -> bool {
-    image.acls().authorize(requester, operation, resource).is_allowed()
-        && image.origin_barring(requester, operation, resource).is_none()
+    if !image.acls().authorize(requester, operation, resource).is_allowed() {
+        return image.is_granted_by_group(requester, operation, resource);
+    }
+    image.origin_barring(requester, operation, resource).is_none()
+        && image.group_barring(requester, operation, resource).is_none()
 }
 
 /// Fails unless the caller may use the group for this purpose.
@@ -256,19 +259,28 @@ pub(super) fn may_describe(image: &Image, requester: Requester, topic: &str) -> 
 fn check(image: &Image, requester: Requester, operation: Operation, resource: Resource) -> Result<()> {
     let found = image.acls().authorize(requester, operation, resource);
     let advice = match found.is_allowed() {
-        true => explain_barring_origin(image, requester, operation, resource),
+        true => explain_guard(image, requester, operation, resource),
+        false if image.is_granted_by_group(requester, operation, resource) => None,
         false => Some(explain(image, requester, operation, resource, found)),
     };
     advice.map_or(Ok(()), |advice| Err(refusal(requester, &describe_operation(operation, resource), &advice)))
 }
 
-/// Says why a permission on a dead-letter topic is not enough, if it is not.
-pub(super) fn explain_barring_origin(
+/// Says why a permission on a dead-letter topic or a retry topic is not enough, if it is not.
+pub(super) fn explain_guard(
     image: &Image,
     requester: Requester,
     operation: Operation,
     resource: Resource,
 ) -> Option<Sentence> {
+    if let Some(group) = image.group_barring(requester, operation, resource) {
+        let found = image.acls().authorize(requester, Operation::Alter, Resource::Group(group));
+        let advice = explain(image, requester, Operation::Alter, Resource::Group(group), found);
+        return Some(sentence!(
+            "it has the retries of group {group:?}, which the user may not reset; {advice}"
+        ));
+    }
+
     let origin = image.origin_barring(requester, operation, resource)?;
     let found = image.acls().authorize(requester, operation, Resource::Topic(origin));
     let advice = explain(image, requester, operation, Resource::Topic(origin), found);

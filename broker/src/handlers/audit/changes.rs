@@ -176,6 +176,7 @@ pub(super) fn of_metadata(image: &Image, request: &Request) -> Vec<Event> {
         | Request::CatalogStored { .. }
         | Request::ArchiveRemoved { .. }
         | Request::PrepareDeadLetters { .. }
+        | Request::PrepareRetries { .. }
         | Request::Deletion(DeletionRequest::Expire(_))
         | Request::ChangeInSync(_)
         | Request::Keys(_)

@@ -1,42 +1,88 @@
-//! The settings that a share group gets when it is created, so that it loses no job without any set-up.
+//! The settings that a share group gets when it is created, and a worker pool's group with its first dead letter, so that they lose no job
+//! without any set-up.
 //!
 //! They are ordinary settings of the group. Mirrors and restores therefore copy them, and groups of earlier releases keep theirs.
 
-use std::iter::once;
+use std::time::Duration;
 
-use quire_engine::controller::{ChangeGroupConfig, Image, Request};
+use quire_engine::controller::{ChangeGroupConfig, Feature, Image, Request};
 use quire_engine::group_config::{self, Overrides, keys};
-use quire_protocol::dead_letter::{TOPIC_PREFIX, TOPIC_SETTING};
-use quire_protocol::topic_config::archive::is_on;
-use quire_protocol::{ErrorCode, command, limits, sentence};
+use quire_protocol::{ErrorCode, command, sentence};
 use quire_shard::error::{RequestError, Result};
+use tokio::time::timeout;
 
+use super::letter_topic;
 use crate::audit::Protocol;
-use crate::handlers::access::{self, Operation, Resource};
 use crate::handlers::caller::Caller;
 use crate::handlers::topics;
+
+/// A member must be able to join without a controller.
+const OPTIONAL_CHANGE_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// The settings that a member can state. It needs no permission to change the group's settings for them.
 const STATABLE: [&str; 3] = [keys::OFFSET_RESET, keys::DELIVERY_LIMIT, keys::DEAD_LETTER_TOPIC];
 
 /// Gives a group that is about to be created its settings, except those that a user has set. The caller may join or reset the group.
 pub(crate) async fn set_up(caller: &Caller, group: &str, stated: &Overrides) -> Result<()> {
-    let image = caller.image();
     if let Some(topic) = stated.get(keys::DEAD_LETTER_TOPIC) {
-        check_stated_topic(caller, &image, topic)?;
+        letter_topic::check_stated(caller, &caller.image(), topic, false).await?;
     }
 
-    let mut wanted = vec![
-        (keys::DEAD_LETTER_TOPIC, default_topic(caller, &image, group)),
-        (keys::COPY_RECORD, "true".into()),
-    ];
-    if caller.protocol != Protocol::Kafka {
-        wanted.extend([(keys::OFFSET_RESET, "earliest".into()), (keys::ISOLATION, "read_committed".into())]);
+    let native = [(keys::OFFSET_RESET, "earliest"), (keys::ISOLATION, "read_committed")];
+    add_settings(caller, group, if caller.protocol == Protocol::Kafka { &[] } else { &native }, stated).await
+}
+
+/// Gives a worker pool's group its dead-letter topic. A topic that the program states replaces one that no user has set.
+pub(crate) async fn set_up_pool(caller: &Caller, group: &str, topic: Option<&str>) -> Result<()> {
+    let mut stated = Overrides::new();
+    if let Some(topic) = topic {
+        stated = read_stated([(keys::DEAD_LETTER_TOPIC.to_owned(), topic.to_owned())].into())?;
+        let image = caller.image();
+        if check_stated(&image, group, &stated).is_err() {
+            letter_topic::check_stated(caller, &image, &stated[keys::DEAD_LETTER_TOPIC], true).await?;
+        }
     }
+
+    add_settings(caller, group, &[], &stated).await?;
+    check_stated(&caller.image(), group, &stated)
+}
+
+/// Stores whether a share group's workers read its retry topic, unless a user has decided that. After a failure, the group's retries go
+/// where they went before.
+pub(super) async fn store_retry_reading(caller: &Caller, group: &str, is_read: bool) {
+    let image = caller.image();
+    let stored = image.group_overrides(group).get(keys::RETRY_TOPIC);
+    let is_chosen =
+        stored.is_some() && !image.automatic_settings(group).any(|name| name == keys::RETRY_TOPIC);
+    if is_chosen || stored.is_some() == is_read || !image.supports(Feature::RetryTopics) {
+        return;
+    }
+
+    let mut wanted = ChangeGroupConfig { group: group.to_owned(), ..ChangeGroupConfig::default() };
+    match is_read {
+        true => wanted.set = [(keys::RETRY_TOPIC.to_owned(), "true".to_owned())].into(),
+        false => wanted.unset = vec![keys::RETRY_TOPIC.to_owned()],
+    }
+    let _ = timeout(OPTIONAL_CHANGE_TIME_MAX, change(caller, wanted)).await;
+}
+
+/// Adds the settings for dead letters and these `defaults`, where the group has no value.
+async fn add_settings(
+    caller: &Caller,
+    group: &str,
+    defaults: &[(&str, &str)],
+    stated: &Overrides,
+) -> Result<()> {
+    let image = caller.image();
+    let mut wanted = Vec::from_iter(defaults.iter().map(|(name, value)| (*name, (*value).to_owned())));
+    wanted.push((keys::COPY_RECORD, "true".into()));
     let before = image.group_overrides(group);
     // A user who has made a dead-letter topic, and has named it without copies, has chosen Kafka's letters and their readers.
     if before.contains_key(keys::DEAD_LETTER_TOPIC) && !image.has_guarded_letters(group) {
         wanted.retain(|(name, _)| *name != keys::COPY_RECORD);
+    }
+    if !before.contains_key(keys::DEAD_LETTER_TOPIC) && !stated.contains_key(keys::DEAD_LETTER_TOPIC) {
+        wanted.push((keys::DEAD_LETTER_TOPIC, letter_topic::choose(caller, &image, group).await?));
     }
     wanted.retain(|(name, _)| !before.contains_key(*name));
 
@@ -44,7 +90,12 @@ pub(crate) async fn set_up(caller: &Caller, group: &str, stated: &Overrides) -> 
     let is_undecided = |name: &str| {
         !before.contains_key(name) || image.automatic_settings(group).any(|automatic| automatic == name)
     };
-    set.extend(stated.clone().into_iter().filter(|(name, _)| is_undecided(name)));
+    set.extend(
+        stated
+            .clone()
+            .into_iter()
+            .filter(|(name, value)| is_undecided(name) && before.get(name) != Some(value)),
+    );
     change(caller, ChangeGroupConfig { group: group.to_owned(), set, ..ChangeGroupConfig::default() }).await
 }
 
@@ -72,7 +123,7 @@ pub(super) fn check_stated(image: &Image, group: &str, stated: &Overrides) -> Re
         let (name, actual) = (setting.key.name, setting.value);
         let Some(wanted) = stated.get(name).filter(|wanted| **wanted != actual) else { continue };
         let message = sentence!(
-            "share group {group:?} has {name}={actual}, but the program states {wanted}; change the program, or the group: {}",
+            "group {group:?} has {name}={actual}, but the program states {wanted}; change the program, or the group: {}",
             command!("group config {}", group).flags(&format!("--set {name}={wanted}"))
         );
         return Err(RequestError::new(ErrorCode::InvalidConfig, message));
@@ -92,56 +143,6 @@ async fn change(caller: &Caller, change: ChangeGroupConfig) -> Result<()> {
     };
     topics::propose(caller, Request::ChangeGroupConfig(change)).await?;
     Ok(())
-}
-
-/// A topic that can take no letters would stop the group's partitions, so the member does not start.
-fn check_stated_topic(caller: &Caller, image: &Image, name: &str) -> Result<()> {
-    if !name.starts_with(TOPIC_PREFIX) {
-        return Err(invalid_error(format!(
-            "the name of a share group's dead-letter topic must start with {TOPIC_PREFIX:?}"
-        )));
-    }
-    access::authorize(caller, Operation::Write, Resource::Topic(name))?;
-    if image.topic_named(name).is_some_and(|topic| !is_on(&topic.notes.inert, TOPIC_SETTING)) {
-        let allow = command!("topic alter {}", name).flags(&format!("--config {TOPIC_SETTING}=true"));
-        return Err(RequestError::new(
-            ErrorCode::InvalidConfig,
-            sentence!("topic {name:?} does not allow dead letters: {}", allow),
-        ));
-    }
-    Ok(())
-}
-
-/// Returns `dlq.GROUP`, with a number if that topic has another purpose. Joining a group must not give access to such a topic.
-fn default_topic(caller: &Caller, image: &Image, group: &str) -> String {
-    const NUMBER_BYTES: usize = 8;
-    let allowed = |c: char| if c.is_ascii_alphanumeric() || ".-".contains(c) { c } else { '_' };
-    let stem = String::from_iter(
-        TOPIC_PREFIX
-            .chars()
-            .chain(group.chars().map(allowed))
-            .take(limits::TOPIC_NAME_BYTES_MAX - NUMBER_BYTES),
-    );
-
-    let of_others = image.configured_groups().filter(|(other, _)| *other != group);
-    let taken = Vec::from_iter(
-        of_others
-            .filter_map(|(_, set)| set.get(keys::DEAD_LETTER_TOPIC))
-            .filter(|name| name.starts_with(&stem)),
-    );
-    let is_usable = |name: &String| {
-        let (requester, resource) = (caller.requester(), Resource::Topic(name));
-        let takes_letters = image.topic_named(name).is_none_or(|topic| {
-            // A group that was deleted has left its topic, whose origins the caller may read.
-            let is_left_over = topic.letter_origins().next().is_some()
-                && image.origin_barring(requester, Operation::Read, resource).is_none();
-            is_on(&topic.notes.inert, TOPIC_SETTING)
-                && (is_left_over || access::is_allowed(image, requester, Operation::Write, resource))
-        });
-        takes_letters && !taken.contains(&name)
-    };
-    let mut names = once(stem.clone()).chain((2..).map(|number| format!("{stem}-{number}")));
-    names.find(is_usable).expect("there are more names than topics")
 }
 
 fn invalid_error(why: String) -> RequestError {

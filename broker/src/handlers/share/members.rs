@@ -15,6 +15,14 @@ use crate::handlers::caller::Caller;
 use crate::handlers::consumer_group::{self, HeartbeatError};
 use crate::handlers::groups::{AuthorizedGroup, GroupAction};
 
+/// The parts of a native heartbeat that concern the group's settings.
+#[derive(Debug, Default)]
+pub(crate) struct MemberSettings {
+    /// The settings that the group must have.
+    pub(crate) stated: Overrides,
+    pub(crate) reads_retries: bool,
+}
+
 /// Returns a member's heartbeat with the group's timeouts, and without the fields that a request may add.
 pub(crate) fn new_heartbeat(caller: &Caller, group: &str, member: &str, epoch: Generation) -> Heartbeat {
     let timing = caller.image().group_config(group).share_timing;
@@ -40,24 +48,24 @@ pub(crate) fn session_timeout(caller: &Caller, group: &str, wanted: Duration) ->
     }
 }
 
-/// Handles a heartbeat. `stated` has the settings that the group must have. Returns `None` if the member left.
+/// Handles a heartbeat. Returns `None` if the member left.
 pub(crate) async fn heartbeat(
     caller: &Caller,
     heartbeat: Heartbeat,
-    stated: Overrides,
+    settings: MemberSettings,
 ) -> Result<Option<HeartbeatResponse>, HeartbeatError> {
     if heartbeat.topics.is_none() || heartbeat.epoch < Generation::JOIN_EPOCH {
         return consumer_group::heartbeat(caller, heartbeat).await;
     }
     // Boxed, to keep the future of every other heartbeat small.
-    Box::pin(subscribe(caller, heartbeat, stated)).await
+    Box::pin(subscribe(caller, heartbeat, settings)).await
 }
 
 /// Handles a heartbeat that names the member's topics, and may create the group.
 async fn subscribe(
     caller: &Caller,
     heartbeat: Heartbeat,
-    stated: Overrides,
+    settings: MemberSettings,
 ) -> Result<Option<HeartbeatResponse>, HeartbeatError> {
     let name = heartbeat.group.clone();
     let topics = heartbeat.topics.iter().flatten().cloned().collect_set();
@@ -67,11 +75,14 @@ async fn subscribe(
         access::authorize(caller, Operation::Describe, Resource::Topic(topic))
             .map_err(HeartbeatError::TopicDenied)?;
     }
-    let stated = creation::read_stated(stated).map_err(HeartbeatError::Settings)?;
+    let stated = creation::read_stated(settings.stated).map_err(HeartbeatError::Settings)?;
 
-    let mut started = Default::default();
+    let (mut started, mut has_members) = (Default::default(), false);
     match group.send_raw(Request::Describe { group: name.clone() }).await {
-        Ok(Response::Description(known)) => started = known.shares.iter().map(|(id, _)| *id).collect_set(),
+        Ok(Response::Description(known)) => {
+            started = known.shares.iter().map(|(id, _)| *id).collect_set();
+            has_members = !known.members.is_empty();
+        }
         Err(CoordinatorError::UnknownGroup { .. }) if heartbeat.epoch == Generation::JOIN_EPOCH => {
             heartbeat.validate_join()?;
             creation::set_up(caller, &name, &stated).await.map_err(HeartbeatError::Settings)?;
@@ -82,6 +93,10 @@ async fn subscribe(
     creation::check_stated(&caller.image(), &name, &stated).map_err(HeartbeatError::Settings)?;
 
     let response = consumer_group::heartbeat(caller, heartbeat).await?;
+    // One worker that reads retries is enough.
+    if settings.reads_retries || !has_members {
+        creation::store_retry_reading(caller, &name, settings.reads_retries).await;
+    }
     if caller.image().group_config(&name).share.offset_reset == OffsetReset::Latest {
         starts::start_at_ends(caller, &group, &topics, &started).await?;
     }
@@ -92,7 +107,7 @@ async fn subscribe(
 pub(crate) async fn native_heartbeat(
     caller: &Caller,
     heartbeat: Heartbeat,
-    stated: Overrides,
+    settings: MemberSettings,
 ) -> Result<Option<HeartbeatResponse>> {
     if heartbeat.member.is_empty() {
         return Err(RequestError::invalid("a member has no id: the client must choose one"));
@@ -102,7 +117,7 @@ pub(crate) async fn native_heartbeat(
         access::authorize(caller, Operation::Read, Resource::Topic(topic))?;
     }
 
-    self::heartbeat(caller, heartbeat, stated).await.map_err(|error| match RequestError::from(error) {
+    self::heartbeat(caller, heartbeat, settings).await.map_err(|error| match RequestError::from(error) {
         // The group was deleted after it had removed the member, so the member must join again.
         error if error.code == ErrorCode::UnknownGroup => {
             RequestError::new(ErrorCode::UnknownMember, error.message)

@@ -295,7 +295,7 @@ fn initial_offset(log: &ReadablePartition<'_>, group: &Arc<str>) -> InitialOffse
     let (caller, handle, group) = (log.caller.for_background_work(), log.handle.clone(), group.clone());
     let end = log.readable_end(isolation);
     Box::pin(async move {
-        let offset_reset = caller.image().group_config(&group).share.offset_reset;
+        let offset_reset = caller.image().share_config(&group, handle.id().topic).offset_reset;
         match offset_reset {
             OffsetReset::Earliest => Ok(handle.log_start()),
             OffsetReset::Latest => Ok(end),

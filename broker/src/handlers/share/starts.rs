@@ -24,7 +24,8 @@ pub(super) async fn start_at_ends(
     let readable = topics.iter().filter(|topic| {
         access::is_allowed(&image, caller.requester(), Operation::Read, Resource::Topic(topic))
     });
-    let partitions = readable.filter_map(|topic| image.topic_named(topic)).flat_map(|topic| {
+    let known = readable.filter_map(|topic| image.topic_named(topic));
+    let partitions = known.filter(|topic| topic.retry_group().is_none()).flat_map(|topic| {
         topic
             .partitions
             .iter()

@@ -18,7 +18,7 @@ use quire_engine::group::description::{
 use quire_engine::group::records::{MemberKind, Protocol};
 use quire_engine::group::request::{Heartbeat, HeartbeatResponse, PatternMatches};
 use quire_engine::group::{Assignor, CoordinatorError, Generation, Partitions};
-use quire_engine::group_config::{MemberTiming, Overrides};
+use quire_engine::group_config::MemberTiming;
 use quire_protocol::{CollectBTree, TopicId, limits};
 
 use super::client::Client;
@@ -81,7 +81,9 @@ pub(super) async fn send_heartbeat(
         .map_err(|error| Failure::new(errors::NOT_COORDINATOR, error.message))?;
     let epoch = heartbeat.epoch;
     let result = match heartbeat.kind {
-        MemberKind::Share => share::heartbeat(&client.caller, heartbeat, Overrides::new()).await,
+        MemberKind::Share => {
+            share::heartbeat(&client.caller, heartbeat, share::MemberSettings::default()).await
+        }
         MemberKind::Consumer | MemberKind::Native => {
             consumer_group::heartbeat(&client.caller, heartbeat).await
         }

@@ -5,7 +5,7 @@
 pub mod acls;
 pub(super) mod apply;
 pub mod archive;
-mod dead_letters;
+pub mod dead_letters;
 pub mod doubtful_epochs;
 pub mod events;
 pub(super) mod features;

@@ -108,7 +108,7 @@ pub(super) fn alter(
     settings.mark_inherited(request.inherited);
     let (config, notes) = settings.finish()?;
     throttles::check_lists(&notes, topic.partitions.len() as u32)?;
-    dead_letters::check_origins_kept(topic, &notes)?;
+    dead_letters::check_guard_kept(topic, &notes)?;
     mirrors::check_alteration(topic, &config, request.partitions)?;
     let keeps_key_index = topic.config.has_key_index && config.contains_key(KEY_INDEX);
     let mut records = change_settings(image, topic, config, notes, request.is_archive_on_disk)?;

@@ -182,7 +182,9 @@ async fn alter_topic(
     // request does not mention, and so do the settings by which the brokers have made a dead-letter topic.
     let is_guarded = topic.letter_origins().next().is_some();
     let is_kept = |name: &str| {
-        name == DELETION_PROTECTION || (is_guarded && [TOPIC_SETTING, ORIGINS_SETTING].contains(&name))
+        name == DELETION_PROTECTION
+            || (is_guarded
+                && [TOPIC_SETTING, ORIGINS_SETTING, quire_protocol::retry::GROUP_SETTING].contains(&name))
     };
     let own = entries
         .iter()

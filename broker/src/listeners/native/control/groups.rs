@@ -31,7 +31,7 @@ use super::values::decode_topic_id;
 use crate::coordinator::{CoordinatorLocation, MemberTimeout, OffsetRewind};
 use crate::handlers::caller::Caller;
 use crate::handlers::context::Context;
-use crate::handlers::{consumer_group, groups, share};
+use crate::handlers::{consumer_group, dead_letters, groups, share};
 use crate::listeners::native::session::Session;
 
 pub(super) async fn find_coordinator(
@@ -54,21 +54,26 @@ pub(super) fn encode_coordinator(place: &CoordinatorLocation) -> control::FindCo
 
 pub(super) async fn heartbeat(
     session: &Session,
-    request: control::GroupHeartbeatRequest,
+    mut request: control::GroupHeartbeatRequest,
 ) -> Result<control::GroupHeartbeatResponse> {
+    let retry_topic = add_retry_topic(&session.caller, &mut request);
     let (caller, member_epoch, grace) =
         (&session.caller, request.member_epoch, decode_grace(session, &request));
     let image = caller.image();
     let reply = groups::heartbeat(caller, Heartbeat { grace, ..decode_heartbeat(caller, request)? }).await;
     report_if_closed(session).await;
-    Ok(encode_heartbeat_response(&image, member_epoch, reply?))
+    Ok(control::GroupHeartbeatResponse {
+        retry_topic,
+        ..encode_heartbeat_response(&image, member_epoch, reply?)
+    })
 }
 
 pub(super) async fn share_heartbeat(
     session: &Session,
-    request: control::GroupHeartbeatRequest,
+    mut request: control::GroupHeartbeatRequest,
 ) -> Result<control::GroupHeartbeatResponse> {
     let caller = &session.caller;
+    let retry_topic = add_retry_topic(caller, &mut request);
     let mut heartbeat = Heartbeat {
         client: request.client_name.as_str().into(),
         topics: decode_subscription(&request),
@@ -80,9 +85,28 @@ pub(super) async fn share_heartbeat(
         heartbeat.session = Some(share::session_timeout(caller, &request.group, wanted));
     }
 
-    let reply = share::native_heartbeat(caller, heartbeat, request.share_settings).await;
+    let settings =
+        share::MemberSettings { stated: request.share_settings, reads_retries: request.reads_retries };
+    let reply = share::native_heartbeat(caller, heartbeat, settings).await;
     report_if_closed(session).await;
-    Ok(encode_heartbeat_response(&caller.image(), request.member_epoch, reply?))
+    let response = encode_heartbeat_response(&caller.image(), request.member_epoch, reply?);
+    Ok(control::GroupHeartbeatResponse { retry_topic, ..response })
+}
+
+/// Adds the group's retry topic to the subscription of a member that reads retries. Returns the topic's name for the response.
+fn add_retry_topic(caller: &Caller, request: &mut control::GroupHeartbeatRequest) -> String {
+    if !request.reads_retries {
+        return String::new();
+    }
+    let Some(topic) = dead_letters::readable_retry_topic(caller, &request.group) else {
+        return String::new();
+    };
+
+    let topic = topic.to_string();
+    if request.has_subscription && !request.topics.contains(&topic) {
+        request.topics.push(topic.clone());
+    }
+    topic
 }
 
 fn decode_grace(session: &Session, request: &control::GroupHeartbeatRequest) -> Option<Grace> {
@@ -125,6 +149,7 @@ fn encode_heartbeat_response(
         revision: reply.revision,
         revoke_within_ms: reply.revoke_within.map(to_millis),
         session_timeout_ms: to_millis(reply.session),
+        retry_topic: String::new(),
     }
 }
 

@@ -3,6 +3,7 @@
 mod acl;
 mod archive;
 mod cluster;
+mod dead_letters;
 mod elections;
 mod group_config;
 mod group_losses;
@@ -155,6 +156,12 @@ pub(super) async fn respond(session: &Session, request: Request) -> Result<Respo
             Response::DismissLosses(group_losses::dismiss(caller, request).await?)
         }
         Request::PrepareKeys(request) => Response::PrepareKeys(keys::prepare(caller, request).await?),
+        Request::WriteDeadLetters(request) => {
+            Response::WriteDeadLetters(dead_letters::write(session, request).await?)
+        }
+        Request::PrepareRetries(request) => {
+            Response::PrepareRetries(dead_letters::prepare_retries(caller, request).await?)
+        }
         Request::DeleteGroup(request) => Response::DeleteGroup(groups::delete(caller, request).await?),
         Request::FindTransactionCoordinator(request) => {
             Response::FindTransactionCoordinator(transactions::find_coordinator(caller, request).await?)
@@ -274,6 +281,8 @@ pub(super) fn request_label(request: Option<&Request>) -> &'static str {
         Request::HoldGroup(_) => "hold_group",
         Request::DismissLosses(_) => "dismiss_losses",
         Request::PrepareKeys(_) => "prepare_keys",
+        Request::WriteDeadLetters(_) => "write_dead_letters",
+        Request::PrepareRetries(_) => "prepare_retries",
         Request::DeleteGroup(_) => "delete_group",
         Request::DeleteOffsets(_) => "delete_offsets",
         Request::InitProducer(_) => "init_producer",

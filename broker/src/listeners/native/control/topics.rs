@@ -91,6 +91,7 @@ pub(super) async fn purge(caller: &Caller, request: DeleteTopicRequest) -> Resul
     Ok(DeleteTopicResponse {
         absent_brokers: remains.absent_brokers.iter().map(|id| id.0).collect(),
         standbys: remains.standbys,
+        letter_topics: remains.letter_topics,
         is_archive_checked: remains.archive_clusters.is_some(),
         archive_clusters: remains.archive_clusters.unwrap_or_default(),
     })

@@ -1,0 +1,96 @@
+//! Stores the dead letters of worker pools, and prepares the retries of any group.
+
+use std::sync::Arc;
+
+use quire_engine::controller::{Feature, Request, check_topic_name};
+use quire_host::metadata_log::ProposeError;
+use quire_protocol::{ErrorCode, PartitionIndex, command, group_name, limits, retry, sentence};
+use quire_shard::error::{RequestError, Result};
+
+use super::access::{self, GroupAction, Operation, Resource};
+use super::caller::Caller;
+use super::share::creation;
+use super::{describe, topics};
+use crate::share::letter_batch::FailedRecord;
+
+/// Records of one partition that a worker pool has given up.
+pub(crate) struct PoolFailures {
+    pub(crate) group: String,
+    /// The dead-letter topic that the program states.
+    pub(crate) letter_topic: Option<String>,
+    pub(crate) topic: String,
+    pub(crate) partition: PartitionIndex,
+    pub(crate) records: Vec<FailedRecord>,
+}
+
+/// Stores the letters of the first records. Returns the dead-letter topic, and the number of letters that are committed.
+pub(crate) async fn write(caller: &Caller, failures: PoolFailures) -> Result<(Arc<str>, usize)> {
+    let PoolFailures { group, letter_topic, topic, partition, records } = failures;
+    group_name::check(&group).map_err(|why| RequestError::invalid(why.to_string()))?;
+    access::check_group(caller, GroupAction::Join, &group)?;
+    if !records.is_empty() {
+        access::authorize(caller, Operation::Read, Resource::Topic(&topic))?;
+    }
+    creation::set_up_pool(caller, &group, letter_topic.as_deref()).await?;
+
+    let shares = &caller.context.features.shares;
+    let name = shares.dead_letters.check_topic(&group)?;
+    if records.is_empty() {
+        return Ok((name, 0));
+    }
+
+    let source = describe::find_topics(caller, &[topic])?.pop().expect("one topic was named");
+    let source = source.map_err(|failure| failure.error)?;
+    let origin = quire_protocol::TopicPartition { topic: source.id, partition };
+    let config = caller.image().share_config(&group, source.id);
+    let destination = shares.dead_letters.prepare(&group, origin, &config).await?;
+    let account = shares.open_account(&caller.principal, &group);
+    let written = shares.dead_letters.write(&account, &destination, |batch| batch.build(records)).await?;
+    Ok((name, written.letters))
+}
+
+/// Returns the group's retry topic, if it exists and the caller may consume it.
+pub(crate) fn readable_retry_topic(caller: &Caller, group: &str) -> Option<Arc<str>> {
+    let image = caller.image();
+    let name = &image.retry_topic(group)?.name;
+    access::is_allowed(&image, caller.requester(), Operation::Read, Resource::Topic(name))
+        .then(|| Arc::clone(name))
+}
+
+/// Creates the group's retry topic if it is missing, and adds these origins.
+pub(crate) async fn prepare_retries(
+    caller: &Caller,
+    group: String,
+    origins: Vec<String>,
+    validate_only: bool,
+) -> Result<()> {
+    group_name::check(&group).map_err(|why| RequestError::invalid(why.to_string()))?;
+    if !(1..=limits::GROUP_CONSUMER_TOPICS_MAX).contains(&origins.len()) {
+        return Err(RequestError::invalid(format!(
+            "retries have 1 to {} origins",
+            limits::GROUP_CONSUMER_TOPICS_MAX
+        )));
+    }
+    access::check_group(caller, GroupAction::Reset, &group)?;
+    access::authorize(caller, Operation::Write, Resource::Topic(&retry::topic_of(&group)))?;
+    for origin in &origins {
+        check_topic_name(origin).map_err(ProposeError::Refused)?;
+        access::authorize(caller, Operation::Read, Resource::Topic(origin))?;
+    }
+
+    if !caller.image().supports(Feature::RetryTopics) {
+        let why = sentence!(
+            "a retry topic needs this release on all brokers; '{}' shows theirs",
+            command!("cluster status")
+        );
+        return Err(RequestError::new(ErrorCode::NotPossible, why));
+    }
+    if !validate_only {
+        topics::propose(
+            caller,
+            Request::PrepareRetries { group, origins, creator: caller.principal.clone() },
+        )
+        .await?;
+    }
+    Ok(())
+}
