@@ -8,7 +8,7 @@ pub struct PartitionId {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Request {
-    #[prost(oneof = "request::Body", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 70, 75, 160, 161, 19, 20, 210, 21, 22, 40, 30, 52, 50, 51, 32, 85, 33, 34, 42, 140, 43, 110, 111, 120, 121, 122, 123, 124, 170, 200, 201, 202, 203, 230")]
+    #[prost(oneof = "request::Body", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 70, 75, 160, 161, 162, 19, 20, 210, 21, 22, 40, 30, 52, 50, 51, 32, 85, 33, 34, 42, 140, 43, 110, 111, 120, 121, 122, 123, 124, 170, 200, 201, 202, 203, 230")]
     pub body: ::core::option::Option<request::Body>,
 }
 /// Nested message and enum types in `Request`.
@@ -59,6 +59,8 @@ pub mod request {
         ChangeGroupConfig(super::ChangeGroupConfig),
         #[prost(message, tag = "161")]
         PrepareDeadLetters(super::PrepareDeadLetters),
+        #[prost(message, tag = "162")]
+        PrepareRetries(super::PrepareRetries),
         #[prost(message, tag = "19")]
         IssueToken(super::IssueToken),
         #[prost(message, tag = "20")]
@@ -286,6 +288,16 @@ pub struct PrepareDeadLetters {
     /// The topic of the rejected records.
     #[prost(string, tag = "2")]
     pub origin: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PrepareRetries {
+    #[prost(string, tag = "1")]
+    pub group: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "2")]
+    pub origins: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The user to whose quota a new topic counts.
+    #[prost(string, tag = "3")]
+    pub creator: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ChangeTopicDefaults {

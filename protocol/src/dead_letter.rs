@@ -46,6 +46,13 @@ pub fn default_topic(group: &str) -> String {
     name.take(limits::TOPIC_NAME_BYTES_MAX - SUFFIX_BYTES_MAX).collect()
 }
 
+/// Returns whether this is the group's [default topic](default_topic), or has that name with a number because the name was taken.
+pub fn is_default_topic(group: &str, topic: &str) -> bool {
+    let is_number =
+        |suffix: &str| suffix.strip_prefix('-').is_some_and(|number| number.parse::<u32>().is_ok());
+    topic.strip_prefix(&default_topic(group)).is_some_and(|suffix| suffix.is_empty() || is_number(suffix))
+}
+
 /// Returns whether a letter or a retry has a header of this name for its own purposes. Both drop such headers of their record.
 pub fn is_reserved_header(name: &str) -> bool {
     ["__dlq.errors.", "quire.dead.", retry::HEADER_PREFIX].iter().any(|prefix| name.starts_with(prefix))

@@ -8,7 +8,7 @@ use quire_client::{
 
 use crate::events::{Change, Event, INVOICES, Invoice, ORDERS};
 
-/// Joins the group `billing`. Events that cannot be billed go to the topic `billing.dead`.
+/// Joins the group `billing`. Events that cannot be billed go to the topic `dlq.billing`.
 pub async fn start_pool(client: &Client) -> Result<WorkerPool, PoolError> {
     let group = client.consumer().group("billing").topics([ORDERS]).from(Position::Beginning);
     // Another member takes over this long after a crash.

@@ -95,8 +95,9 @@ mod tests {
         // The same key, so this event is handled after the other five.
         client.producer().build().send(ORDERS, Record::new("order-0", "not JSON")).await?;
         let pool = billing::start_pool(client).await?;
+        // The brokers create the topic for the first letter, and a group's member waits for that.
         let mut letters =
-            client.consumer().topic("billing.dead").from(Position::Beginning).follow(true).build().await?;
+            client.consumer().from(Position::Beginning).group("repair").topics(["dlq.billing"]).build()?;
         let letter = letters
             .try_next()
             .await?

@@ -7,10 +7,11 @@ use std::time::Duration;
 
 use quire_protocol::stream::Start;
 use quire_protocol::transaction::IsolationLevel;
-use quire_protocol::{ErrorCode, Offset, PartitionIndex, TopicPartition, limits};
+use quire_protocol::{ErrorCode, Offset, PartitionIndex, TopicPartition, limits, retry};
 use tokio::task::{AbortHandle, JoinSet};
 
 use crate::client::Client;
+use crate::error::Error;
 use crate::metadata::TopicMetadata;
 
 use super::buffer::{FetchBuffers, FetchStatus};
@@ -43,6 +44,8 @@ pub(crate) struct AssignedPartitions {
     free: Vec<usize>,
     /// Where reading stops, if the member has a range. Partitions without an entry are not read.
     bounds: Option<BTreeMap<TopicPartition, StopBound>>,
+    /// The member's group, which skips the exclusive retries of other groups.
+    group: String,
 }
 
 #[derive(Debug)]
@@ -126,7 +129,18 @@ impl AssignedPartitions {
             by_slot: Vec::new(),
             free: Vec::new(),
             bounds: None,
+            group: String::new(),
         }
+    }
+
+    pub(crate) fn for_group(self, group: String) -> AssignedPartitions {
+        AssignedPartitions { group, ..self }
+    }
+
+    /// A skipped record is a gap, as an aborted one is.
+    #[inline]
+    fn skips(&self, record: &ConsumedRecord) -> bool {
+        record.retry_mark().is_some_and(|mark| mark.is_exclusive && mark.group != self.group)
     }
 
     /// Reads only these partitions, and only within these bounds.
@@ -338,14 +352,17 @@ impl AssignedPartitions {
         &mut self,
         context: &mut Context<'_>,
     ) -> Poll<Result<(TopicPartition, ReadPosition, ConsumedRecord), ConsumeError>> {
-        match self.consumer.poll_round_robin(context) {
-            Poll::Ready(Some((slot, Ok(record)))) => {
-                let reached = self.consumer.cursors[slot].reached();
-                Poll::Ready(Ok((self.partition_at(slot), reached, record)))
-            }
-            Poll::Ready(Some((slot, Err(error)))) => Poll::Ready(Err(self.on_error(slot, error))),
-            // The task is woken when the first records of a newly added partition arrive.
-            Poll::Ready(None) | Poll::Pending => Poll::Pending,
+        loop {
+            return match self.consumer.poll_round_robin(context) {
+                Poll::Ready(Some((_, Ok(record)))) if self.skips(&record) => continue,
+                Poll::Ready(Some((slot, Ok(record)))) => {
+                    let reached = self.consumer.cursors[slot].reached();
+                    Poll::Ready(Ok((self.partition_at(slot), reached, record)))
+                }
+                Poll::Ready(Some((slot, Err(error)))) => Poll::Ready(Err(self.on_error(slot, error))),
+                // The task is woken when the first records of a newly added partition arrive.
+                Poll::Ready(None) | Poll::Pending => Poll::Pending,
+            };
         }
     }
 
@@ -356,9 +373,15 @@ impl AssignedPartitions {
     /// Restarts the partition if it can continue at its position. Returns the error for the application.
     fn on_error(&mut self, slot: usize, error: ConsumeError) -> ConsumeError {
         let id = self.partition_at(slot);
+        // The permission on a retry topic ends with that topic.
+        let is_retry_topic = *self.partitions[&id].topic.name == retry::topic_of(&self.group);
+        let is_gone = |cause: &Error| match cause.code() {
+            Some(ErrorCode::NotAuthorized) => is_retry_topic,
+            code => code == Some(ErrorCode::UnknownTopic),
+        };
         let error = match error {
             // The group revokes the partition, unless the topic is undeleted before the next heartbeat.
-            ConsumeError::Broker(cause) if cause.code() == Some(ErrorCode::UnknownTopic) => {
+            ConsumeError::Broker(cause) if is_gone(&cause) => {
                 self.delay_fetcher(id, DELETED_TOPIC_RETRY_INTERVAL);
                 ConsumeError::TopicDeleted(cause)
             }
@@ -450,6 +473,7 @@ pub(crate) struct PartitionReader<'a> {
 
 impl PartitionReader<'_> {
     /// Returns the next record and the position after it; `None` if none is buffered. Errors are as in [`AssignedPartitions::poll_next`].
+    /// The caller skips the retries of other groups.
     #[inline]
     pub(crate) fn next_record(&mut self) -> Result<Option<(ReadPosition, ConsumedRecord)>, ConsumeError> {
         let consumer = &mut self.assigned.consumer;
@@ -485,7 +509,6 @@ mod tests {
 
     use super::*;
     use crate::consumer::cursor::tests::{compact_slice, test_slice};
-    use crate::error::Error;
     use crate::fixtures::{partition_to_read, test_partition};
     use crate::metadata::tests::led_by;
 

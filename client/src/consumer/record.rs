@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quire_protocol::batch::{Header, Record};
+use quire_protocol::retry::{self, RetryMark};
 use quire_protocol::{Offset, PartitionIndex, Timestamp, TopicId};
 use tracing::Span;
 
@@ -54,6 +55,30 @@ impl ConsumedRecord {
     /// another id. `None` if the program has built the record, or has replaced its `topic`.
     pub fn topic_id(&self) -> Option<TopicId> {
         find_id(&self.topic)
+    }
+
+    /// For the command line: gives a retry of this group the position and the timestamp of its first record, and removes its mark.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn into_origin(mut self, group: &str) -> ConsumedRecord {
+        let Some(mark) = self.retry_mark().filter(|mark| mark.group == group) else { return self };
+        self.headers.retain(|header| !header.key.starts_with(retry::HEADER_PREFIX));
+        ConsumedRecord {
+            topic: if *self.topic == *mark.topic { self.topic } else { mark.topic.into() },
+            partition: mark.partition,
+            offset: mark.offset,
+            timestamp: mark.timestamp.unwrap_or(self.timestamp),
+            ..self
+        }
+    }
+
+    #[inline]
+    pub(crate) fn retry_mark(&self) -> Option<RetryMark> {
+        if self.headers.is_empty() {
+            None
+        } else {
+            RetryMark::read(&self.topic, self.partition, &self.headers)
+        }
     }
 
     pub(crate) fn position(&self) -> RecordPosition {

@@ -25,7 +25,7 @@ use super::coordinator::Coordinator;
 use super::held::HeldRecords;
 use super::membership::{Membership, Settings};
 use super::missing_topics::MissingTopics;
-use super::pattern::TopicPattern;
+use super::pattern::{OwnLetters, TopicPattern};
 use super::polls::PollTracker;
 use super::preparing::StartOffsetLookup;
 use super::range::{self, RangeEnds, RangeProgress};
@@ -196,6 +196,7 @@ impl GroupConsumerBuilder {
                 rebalance_timeout: Duration::from_secs(60),
                 reads_max,
                 has_own_offsets: false,
+                reads_retries: false,
             },
             pattern: None,
             options: Options {
@@ -241,7 +242,7 @@ impl GroupConsumerBuilder {
     /// skips the records of those seconds.
     #[must_use]
     pub fn topic_pattern(mut self, pattern: impl Into<String>) -> GroupConsumerBuilder {
-        self.pattern = Some(TopicPattern { source: pattern.into(), excluded: None });
+        self.pattern = Some(TopicPattern { source: pattern.into(), own_letters: None });
         self
     }
 
@@ -463,7 +464,11 @@ impl GroupConsumerBuilder {
         let Options { from, isolation, .. } = self.options;
         let range = ConsumerOptions { from, isolation, retry_timeout: time_max.min(INTERVAL_MAX), ..range };
         let topics = Box::pin(self.subscribed_topics(time_max)).await?;
-        self.range_ends = Some(Box::pin(range::resolve(&self.coordinator(), topics, range)).await?);
+        let mut ends = Box::pin(range::resolve(&self.coordinator(), topics, range.clone())).await?;
+        if self.settings.reads_retries {
+            Box::pin(ends.add_retries(&self.coordinator(), range)).await?;
+        }
+        self.range_ends = Some(ends);
         Ok(())
     }
 
@@ -554,7 +559,7 @@ impl GroupConsumerBuilder {
         let held = HeldRecords::new(options.poll_interval);
         let poll_timer = Interval::new((options.poll_interval / 3).max(Duration::from_millis(1)));
         let (now, retry_timeout) = (Instant::now(), options.retry_timeout);
-        let mut assigned = AssignedPartitions::new(client.clone(), reading);
+        let mut assigned = AssignedPartitions::new(client.clone(), reading).for_group(settings.group.clone());
         assigned.monitor().set_backlog(backlog, now + settings.rebalance_timeout);
         let (range, range_starts) = match range_ends {
             Some(RangeEnds { starts, bounds, goals }) => {
@@ -691,9 +696,18 @@ impl GroupConsumerBuilder {
         &self.settings.topics
     }
 
-    pub(crate) fn exclude_from_pattern(&mut self, topic: &str) {
+    /// For worker pools and the command line: the member also reads its group's retry topic.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn reading_retries(mut self) -> GroupConsumerBuilder {
+        self.settings.reads_retries = true;
+        self
+    }
+
+    /// Keeps the pattern from matching the group's dead-letter topics. `chosen` is the one that the program names.
+    pub(crate) fn exclude_own_letters(&mut self, chosen: Option<String>) {
         if let Some(pattern) = &mut self.pattern {
-            pattern.excluded = Some(topic.to_owned());
+            pattern.own_letters = Some(OwnLetters { group: self.settings.group.clone(), chosen });
         }
     }
 

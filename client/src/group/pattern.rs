@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use futures_util::StreamExt;
 use futures_util::stream::{self, BoxStream};
 use quire_protocol::rpc::control::{MatchTopicsRequest, request, response};
+use quire_protocol::{dead_letter, retry, sent_letters};
 
 use crate::client::Client;
 use crate::error::Error;
@@ -18,8 +19,25 @@ const MATCH_INTERVAL: Duration = Duration::from_secs(3);
 pub(super) struct TopicPattern {
     /// The regular expression.
     pub source: String,
-    /// A topic that is not read although it may match.
-    pub excluded: Option<String>,
+    pub own_letters: Option<OwnLetters>,
+}
+
+/// The dead-letter topics of a pool. A pool that read them would make letters of its letters without end.
+#[derive(Debug, Clone)]
+pub(super) struct OwnLetters {
+    pub group: String,
+    /// The topic that the program names.
+    pub chosen: Option<String>,
+}
+
+impl OwnLetters {
+    /// The coordinator adds the retry topic by itself.
+    fn contains(&self, topic: &str) -> bool {
+        self.chosen.as_deref() == Some(topic)
+            || dead_letter::is_default_topic(&self.group, topic)
+            || sent_letters::pool_topic(&self.group) == topic
+            || retry::topic_of(&self.group) == topic
+    }
 }
 
 impl TopicPattern {
@@ -27,7 +45,9 @@ impl TopicPattern {
         let request = request::Body::MatchTopics(MatchTopicsRequest { pattern: self.source.clone() });
         match client.brokers().request_any("match topics", request).await? {
             (response::Body::MatchTopics(mut matched), _) => {
-                matched.topics.retain(|topic| Some(topic) != self.excluded.as_ref());
+                matched
+                    .topics
+                    .retain(|topic| !self.own_letters.as_ref().is_some_and(|own| own.contains(topic)));
                 Ok(matched.topics)
             }
             (_, connection) => Err(connection.protocol_error("unexpected response to match topics")),

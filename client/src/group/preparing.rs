@@ -11,7 +11,7 @@ use futures_util::stream::{self, BoxStream, FuturesUnordered};
 use quire_protocol::rpc::control::{self, request, response};
 use quire_protocol::transaction::IsolationLevel;
 use quire_protocol::{
-    CollectBTree, ErrorCode, LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition,
+    CollectBTree, ErrorCode, LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition, retry,
 };
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
@@ -156,12 +156,15 @@ impl StartOffsetLookup {
 
     /// Looks up the start offsets for the partitions of one topic.
     async fn find(
-        self,
+        mut self,
         topic: TopicId,
         partitions: Partitions,
         committed: Arc<CommittedOffsets>,
     ) -> Result<Vec<PartitionToRead>, LookupError> {
         let Some(name) = partitions.values().next() else { return Ok(Vec::new()) };
+        if **name == retry::topic_of(self.coordinator.group()) {
+            self.from = Position::Beginning;
+        }
         let position = |id: &TopicPartition| (id.partition, self.position_to_list(*id, &committed));
         let asked: Vec<_> = partitions.keys().map(position).collect();
         // A partition without a leader delays no other.

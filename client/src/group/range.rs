@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
-use quire_protocol::{Offset, TopicPartition};
+use quire_protocol::{ErrorCode, Offset, TopicPartition, retry};
 use tokio::task::JoinSet;
 
 use crate::consumer::{ConsumeError, ConsumerOptions, ReadPlan, StopBound};
@@ -102,6 +102,37 @@ pub(super) async fn resolve(
         *goal = ends.bounds.get(id).and_then(|bound| bound.end).map_or(*goal, |end| end.min(*goal));
     }
     Ok(ends)
+}
+
+impl RangeEnds {
+    /// Adds the retries that the group has now, so that a run of a finished range processes them.
+    pub(super) async fn add_retries(
+        &mut self,
+        coordinator: &Coordinator,
+        range: ConsumerOptions,
+    ) -> Result<(), ConsumeError> {
+        let whole = ConsumerOptions {
+            partitions: None,
+            from: Position::Beginning,
+            until: Some(Position::End),
+            start_offsets: BTreeMap::new(),
+            end_offsets: BTreeMap::new(),
+            ..range
+        };
+        match resolve(coordinator, vec![retry::topic_of(coordinator.group())], whole).await {
+            Ok(retries) => {
+                self.bounds.extend(retries.bounds);
+                self.goals.extend(retries.goals);
+                Ok(())
+            }
+            Err(error)
+                if matches!(error.code(), Some(ErrorCode::UnknownTopic | ErrorCode::NotAuthorized)) =>
+            {
+                Ok(())
+            }
+            Err(error) => Err(error),
+        }
+    }
 }
 
 fn end_of(plan: &ReadPlan) -> Offset {

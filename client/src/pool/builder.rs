@@ -2,20 +2,22 @@
 
 use std::time::Duration;
 
-use quire_protocol::ErrorCode;
+use quire_protocol::dead_letter;
 
 use crate::consumer::ConsumeError;
 use crate::group::{GroupConsumerBuilder, Member};
 use crate::retry::{Backoff, Jitter, with_retries};
 
-use super::dead_letter_topic::{self, DeadLetterWriter};
 use super::driver::Driver;
+use super::letter_writer::{DeadLetterWriter, LetterTarget};
 use super::scheduler::{Limits, Scheduler};
 use super::worker::{JobFactory, job_factory};
 use super::{Attempt, HandlerError, PoolError, PoolHandle, PoolStats, WorkerPool};
 
 /// With the 5 s for leaving the group, a shutdown fits the 30 s that Kubernetes allows by default.
 const DRAIN_TIMEOUT_DEFAULT: Duration = Duration::from_secs(25);
+/// With the default back-off, a record fails for about four minutes, as in a share group. That outlasts the restart of a database.
+const ATTEMPTS_DEFAULT: u32 = 40;
 const RECORDS_IN_HAND_DEFAULT: usize = 4096;
 /// Far more than fit in memory, and few enough for an index of 32 bits.
 const RECORDS_IN_HAND_MAX: usize = 1 << 30;
@@ -26,7 +28,7 @@ pub struct WorkerPoolBuilder {
     group: GroupConsumerBuilder,
     limits: Limits,
     attempt_timeout: Duration,
-    dead_letter_topic: String,
+    dead_letter_topic: Option<String>,
 }
 
 impl GroupConsumerBuilder {
@@ -36,18 +38,18 @@ impl GroupConsumerBuilder {
             workers,
             records: RECORDS_IN_HAND_DEFAULT.max(workers.saturating_mul(4)),
             bytes: 64 << 20,
-            attempts: 8,
+            attempts: ATTEMPTS_DEFAULT,
             backoff: Backoff { first: Duration::from_millis(100), longest: Duration::from_secs(10) },
             drain_timeout: self.capped_drain_timeout().unwrap_or(DRAIN_TIMEOUT_DEFAULT),
         };
-        let dead_letter_topic = quire_protocol::sent_letters::pool_topic(self.group_name());
         let attempt_timeout = self.configured_poll_interval();
-        WorkerPoolBuilder { group: self, limits, attempt_timeout, dead_letter_topic }
+        WorkerPoolBuilder { group: self.reading_retries(), limits, attempt_timeout, dead_letter_topic: None }
     }
 }
 
 impl WorkerPoolBuilder {
-    /// How many attempts a record gets, including the first, before it goes to the dead-letter topic. Default 8.
+    /// How many attempts a record gets, including the first, before it becomes a dead letter. Default 40, which takes about
+    /// four minutes with the default back-off.
     #[must_use]
     pub fn attempts(mut self, attempts: u32) -> WorkerPoolBuilder {
         self.limits.attempts = attempts;
@@ -79,11 +81,11 @@ impl WorkerPoolBuilder {
         self
     }
 
-    /// The topic for records that cannot be processed. If it is missing, it is created at the start, without a retention limit.
-    /// Default `<group>.dead`.
+    /// The topic for records that cannot be processed. The user must be allowed to produce to it. The brokers create it for the first
+    /// letter. Default `dlq.GROUP`, which needs no permission.
     #[must_use]
     pub fn dead_letter_topic(mut self, topic: impl Into<String>) -> WorkerPoolBuilder {
-        self.dead_letter_topic = topic.into();
+        self.dead_letter_topic = Some(topic.into());
         self
     }
 
@@ -114,11 +116,11 @@ impl WorkerPoolBuilder {
         H: FnOnce(Attempt) -> F + Clone + Send + 'static,
         F: Future<Output = Result<(), HandlerError>> + Send + 'static,
     {
-        let job_factory = job_factory(handler, self.attempt_timeout);
+        let job_factory = job_factory(handler, self.group.group_name(), self.attempt_timeout);
         WorkerPool::start_and_run(self.start_within(Duration::MAX, job_factory), shutdown).await
     }
 
-    /// Checks the topics, creates the dead-letter topic if it is missing, and starts the pool in the background.
+    /// Checks the topics, and starts the pool in the background.
     ///
     /// The handler is cloned for each attempt, so an `async move` closure can use its captures freely. Keep shared state in an
     /// [`Arc`](std::sync::Arc).
@@ -131,7 +133,7 @@ impl WorkerPoolBuilder {
         H: FnOnce(Attempt) -> F + Clone + Send + 'static,
         F: Future<Output = Result<(), HandlerError>> + Send + 'static,
     {
-        let job_factory = job_factory(handler, self.attempt_timeout);
+        let job_factory = job_factory(handler, self.group.group_name(), self.attempt_timeout);
         let time_max = self.group.request_retry_timeout();
         self.start_within(time_max, job_factory).await
     }
@@ -150,7 +152,7 @@ impl WorkerPoolBuilder {
         H: FnOnce(Attempt) -> F + Clone + Send + 'static,
         F: Future<Output = Result<(), HandlerError>> + Send + 'static,
     {
-        let job_factory = job_factory(handler, self.attempt_timeout);
+        let job_factory = job_factory(handler, self.group.group_name(), self.attempt_timeout);
         self.start_in_background(job_factory)
     }
 
@@ -188,9 +190,9 @@ impl WorkerPoolBuilder {
     }
 
     async fn prepare(&mut self, time_max: Duration) -> Result<(), PoolError> {
-        self.group.exclude_from_pattern(&self.dead_letter_topic);
+        self.group.exclude_own_letters(self.dead_letter_topic.clone());
         self.group.resolve_range(time_max).await?;
-        self.prepare_dead_letter_topic(time_max).await?;
+        self.check_dead_letter_topic(time_max).await?;
         self.group.look_up_backlog().await;
         Ok(())
     }
@@ -204,7 +206,7 @@ impl WorkerPoolBuilder {
             drain_timeout: group.capped_drain_timeout().unwrap_or_default(),
             ..limits
         };
-        let dead_letters = DeadLetterWriter::new(group.client(), &dead_letter_topic);
+        let dead_letters = DeadLetterWriter::start(letter_target(&group, dead_letter_topic));
         let (member, scheduler) =
             (Member::new(group.build_checked()?), Scheduler::new(limits, Jitter::from_entropy()));
         Ok(Driver::new(member, scheduler, job_factory, dead_letters, handle))
@@ -220,7 +222,7 @@ impl WorkerPoolBuilder {
             "a worker pool commits by itself; remove commit_manually and commit_acknowledged"
         } else if self.group.has_start_offsets() {
             "a worker pool finishes records out of order, so a stored offset would skip some; remove start_offsets"
-        } else if self.group.topic_names().contains(&self.dead_letter_topic) {
+        } else if self.group.topic_names().contains(&self.letter_topic_name()) {
             "a worker pool cannot consume its own dead-letter topic; choose another with dead_letter_topic"
         } else {
             return Ok(());
@@ -228,27 +230,42 @@ impl WorkerPoolBuilder {
         Err(ConsumeError::InvalidSettings(why.into()))
     }
 
-    async fn prepare_dead_letter_topic(&self, time_max: Duration) -> Result<(), PoolError> {
-        let (client, topic) = (self.group.client(), &self.dead_letter_topic);
-        let prepare = || async {
-            let mut source_bytes_max = 0;
-            for name in self.group.topic_names() {
-                match client.metadata().topic(name).await {
-                    Ok(source) => source_bytes_max = source_bytes_max.max(source.message_bytes_max),
-                    // The member reports a topic that it may not read, and waits for one that is missing.
-                    Err(error)
-                        if matches!(
-                            error.code(),
-                            Some(ErrorCode::UnknownTopic | ErrorCode::NotAuthorized)
-                        ) => {}
-                    Err(error) => return Err(error),
-                }
-            }
-            dead_letter_topic::create_or_check(client, topic, source_bytes_max).await?;
-            dead_letter_topic::check_permission(client, topic).await
-        };
-        let prepared =
-            with_retries(client.backoff(), "the worker pool cannot start yet", time_max, prepare).await;
-        prepared.map_err(|cause| PoolError::DeadLetterTopic { topic: topic.clone(), cause })
+    fn letter_topic_name(&self) -> String {
+        self.dead_letter_topic.clone().unwrap_or_else(|| dead_letter::default_topic(self.group.group_name()))
+    }
+
+    /// The default topic needs no check, because the brokers choose one that can take letters.
+    async fn check_dead_letter_topic(&self, time_max: Duration) -> Result<(), PoolError> {
+        let Some(topic) = &self.dead_letter_topic else { return Ok(()) };
+        let target = letter_target(&self.group, Some(topic.clone()));
+        let checked =
+            with_retries(target.client.backoff(), "the worker pool cannot start yet", time_max, || {
+                target.check()
+            })
+            .await;
+        checked.map_err(|cause| PoolError::DeadLetterTopic { topic: topic.clone(), cause })
+    }
+}
+
+fn letter_target(group: &GroupConsumerBuilder, topic: Option<String>) -> LetterTarget {
+    LetterTarget { client: group.client().clone(), group: group.group_name().to_owned(), topic }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Instant;
+
+    use super::*;
+    use crate::client::Client;
+    use crate::retry::Retry;
+
+    #[tokio::test]
+    async fn a_record_fails_for_about_four_minutes() {
+        let Limits { attempts, backoff, .. } = Client::unconnected().consumer().group("g").workers(1).limits;
+        for seed in 0..100 {
+            let (start, mut retry) = (Instant::now(), Retry::new(backoff, Jitter::from_seed(seed)));
+            let end = (1..attempts).fold(start, |now, _| retry.failed(now));
+            assert!((210..300).contains(&(end - start).as_secs()), "{:?}", end - start);
+        }
     }
 }

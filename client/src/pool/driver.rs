@@ -12,12 +12,11 @@ use tokio::task::{self, AbortHandle, JoinError, JoinSet};
 use tokio::time::{Interval, MissedTickBehavior, Sleep};
 
 use crate::consumer::{ConsumeError, ReadPosition};
+use crate::error::Error;
 use crate::group::{Member, MemberEvent};
-use crate::producer::SendError;
 
-use super::dead_letter::build_dead_letter;
-use super::dead_letter_topic::DeadLetterWriter;
 use super::idle_workers::{CHECK_INTERVAL, IdleWorkers};
+use super::letter_writer::DeadLetterWriter;
 use super::scheduler::{Action, AssignmentId, Counts, DeadRecord, Job, Scheduler};
 use super::worker::{JobEnd, JobFactory};
 use super::{PoolError, PoolHandle, PoolStats};
@@ -36,7 +35,7 @@ pub(super) struct Driver {
     jobs: Tasks<Job, JobEnd>,
     /// Whether the member's session has ended, and the member waits for its coordinator.
     has_lapsed: bool,
-    dead_letter_writes: Tasks<Box<DeadRecord>, Result<(), SendError>>,
+    dead_letter_writes: Tasks<Box<DeadRecord>, Result<(), Error>>,
     timer: Pin<Box<Sleep>>,
     idle_checks: Interval,
     idle_workers: IdleWorkers,
@@ -263,7 +262,7 @@ impl Driver {
         }
     }
 
-    fn on_dead_letter_end(&mut self, now: Instant, dead: &DeadRecord, result: Option<Result<(), SendError>>) {
+    fn on_dead_letter_end(&mut self, now: Instant, dead: &DeadRecord, result: Option<Result<(), Error>>) {
         self.readable.extend(self.assignments.get(&dead.assignment));
         self.scheduler.on_dead_letter_ended(dead, result == Some(Ok(())));
         if let Some(Err(cause)) = result {
@@ -272,7 +271,7 @@ impl Driver {
                 partition: dead.record.partition,
                 offset: dead.record.offset,
                 dead_letter_topic: Arc::clone(&self.dead_letters.topic),
-                cause: Box::new(cause),
+                cause: Box::new(cause.into()),
             };
             self.stop_with_error(now, error);
         }
@@ -339,10 +338,10 @@ impl Driver {
         let group = self.member.group();
         tracing::warn!(
             group, topic = %record.topic, partition = %record.partition, offset = %record.offset, attempts, error,
-            "a record goes to the dead-letter topic \"{}\"", self.dead_letters.topic
+            "a record goes to the dead-letter topic"
         );
-        let letter = build_dead_letter(record, group, *attempts, error);
-        let write = self.dead_letters.clone().write(letter, self.handle.clone());
+        let write =
+            self.dead_letters.clone().write(record.clone(), (*attempts, error.clone()), self.handle.clone());
         self.dead_letter_writes.spawn(dead.assignment, dead, Box::pin(write));
     }
 
@@ -495,6 +494,7 @@ mod tests {
 
     use super::*;
     use crate::client::Client;
+    use crate::pool::letter_writer::LetterTarget;
     use crate::pool::scheduler::Limits;
     use crate::pool::{Attempt, job_factory};
     use crate::retry::{Backoff, Jitter};
@@ -515,10 +515,11 @@ mod tests {
         let limits =
             Limits { workers: 1, records: 9, bytes: 1 << 20, attempts: 1, backoff, drain_timeout: HOUR };
         let scheduler = Scheduler::new(limits, Jitter::from_seed(1));
-        let (dead_letters, handle) =
-            (DeadLetterWriter::new(&Client::unconnected(), "dead"), PoolHandle::new());
+        let target = LetterTarget { client: Client::unconnected(), group: "g".into(), topic: None };
+        let (dead_letters, handle) = (DeadLetterWriter::start(target), PoolHandle::new());
         tokio::spawn(
-            Driver::new(member, scheduler, job_factory(handler, HOUR), dead_letters, handle.clone()).run(),
+            Driver::new(member, scheduler, job_factory(handler, "g", HOUR), dead_letters, handle.clone())
+                .run(),
         );
 
         for _ in 0..2 {

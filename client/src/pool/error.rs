@@ -15,7 +15,7 @@ pub enum PoolError {
     /// The settings are invalid, a topic does not exist, or reading failed with a [fatal](ConsumeError::is_fatal) error.
     #[error(transparent)]
     Consume(#[from] ConsumeError),
-    /// The dead-letter topic could not be found or created at the start, or would not keep every dead letter.
+    /// The program has chosen a dead-letter topic that can take no letters, or to which its user may not produce.
     #[error("the dead-letter topic \"{topic}\" cannot be used: {cause}")]
     #[non_exhaustive]
     DeadLetterTopic {
@@ -24,7 +24,7 @@ pub enum PoolError {
         /// The reason.
         cause: Error,
     },
-    /// A dead letter was rejected. Its record is not committed, so the group receives it again.
+    /// The user lacks a permission for a dead letter. Its record is not committed, so the group receives it again.
     #[error(
         "offset {offset} of partition {partition} of \"{topic}\" cannot be written to \"{dead_letter_topic}\", and is not skipped: {cause}"
     )]

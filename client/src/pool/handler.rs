@@ -61,11 +61,20 @@ impl Attempt {
         Attempt { records: Arc::new(vec![(self.record().clone(), number)]), index: 0 }
     }
 
-    pub(super) fn in_job(records: &JobRecords, index: usize) -> Attempt {
-        Attempt { records: Arc::clone(records), index }
+    /// Returns `None` for a record that the group skips.
+    pub(super) fn in_job(group: &str, records: &JobRecords, index: usize) -> Option<Attempt> {
+        let (record, number) = &records[index];
+        match record.retry_mark() {
+            Some(mark) if mark.group == group => Some(Attempt {
+                records: Arc::new(vec![(record.clone().into_origin(group), *number)]),
+                index: 0,
+            }),
+            Some(mark) if mark.is_exclusive => None,
+            _ => Some(Attempt { records: Arc::clone(records), index }),
+        }
     }
 
-    /// Returns the record.
+    /// Returns the record. The retry of a dead letter has the topic, partition, offset and timestamp of the first record.
     pub fn record(&self) -> &ConsumedRecord {
         &self.records[self.index].0
     }

@@ -3,7 +3,7 @@
 //! ```text
 //!  group member ── records, revocations ──► driver ── jobs ──► workers (handler)
 //!        ▲                                  │ ▲  │
-//!        └──────── commits, releases ───────┘ │  └── dead letters ──► producer
+//!        └──────── commits, releases ───────┘ │  └── dead letters ──► any broker
 //!                                             ▼
 //!                              scheduler, with the unfinished records
 //! ```
@@ -11,11 +11,11 @@
 
 mod builder;
 mod dead_letter;
-mod dead_letter_topic;
 mod driver;
 mod error;
 mod handler;
 mod idle_workers;
+mod letter_writer;
 mod read_ahead;
 mod scheduler;
 mod unfinished;
@@ -59,8 +59,8 @@ use crate::warning_limit::WarningLimit;
 ///
 /// - Records of a partition with the same key are processed one after another, also across retries. Other records run concurrently,
 ///   on all threads of the runtime. Records without a key have no order.
-/// - An error, a panic or a timeout fails the attempt; see [`HandlerError`]. After the last attempt the record is written to the
-///   dead-letter topic; see [`DeadLetter`].
+/// - An error, a panic or a timeout fails the attempt; see [`HandlerError`]. After the last attempt the record becomes a
+///   [`DeadLetter`]. `quire group retry` gives such records to the handler again, with their first position.
 /// - A partition is committed up to its oldest unfinished record.
 /// - At a revocation or a shutdown, a partition is drained before it is released. If the drain ends in time, no record is repeated.
 /// - If the member is fenced, the futures of its handlers are dropped. As after a crash, the records since the last commit are then

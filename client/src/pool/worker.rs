@@ -2,6 +2,7 @@
 
 use std::any::Any;
 use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
@@ -41,23 +42,24 @@ pub(crate) enum JobEnd {
 /// Creates the future of a job. It hides the handler's type, so that the rest of the pool is compiled once.
 pub(crate) type JobFactory = Box<dyn Fn(JobRecords) -> BoxFuture<'static, JobEnd> + Send>;
 
-pub(crate) fn job_factory<H, F>(handler: H, timeout: Duration) -> JobFactory
+pub(crate) fn job_factory<H, F>(handler: H, group: &str, timeout: Duration) -> JobFactory
 where
     H: FnOnce(Attempt) -> F + Clone + Send + 'static,
     F: Future<Output = Result<(), HandlerError>> + Send + 'static,
 {
-    Box::new(move |records| Box::pin(run_job(handler.clone(), records, timeout)))
+    let group: Arc<str> = group.into();
+    Box::new(move |records| Box::pin(run_job(handler.clone(), Arc::clone(&group), records, timeout)))
 }
 
 /// Processes records until one fails or waits, or until the job has taken much longer than planned.
-async fn run_job<H, F>(handler: H, records: JobRecords, timeout: Duration) -> JobEnd
+async fn run_job<H, F>(handler: H, group: Arc<str>, records: JobRecords, timeout: Duration) -> JobEnd
 where
     H: FnOnce(Attempt) -> F + Clone + Send + 'static,
     F: Future<Output = Result<(), HandlerError>> + Send + 'static,
 {
     let started = Instant::now();
     let report = |done, error| JobEnd::Ended(JobReport { done, error, elapsed: started.elapsed() });
-    let mut attempt = Box::pin(run_attempt(handler.clone(), Attempt::in_job(&records, 0)));
+    let mut attempt = Box::pin(run_attempt(handler.clone(), Attempt::in_job(&group, &records, 0)));
     if records.len() == 1 {
         return finish_attempt(attempt, timeout).await;
     }
@@ -77,14 +79,18 @@ where
         {
             return report(done, None);
         }
-        attempt.set(run_attempt(handler.clone(), Attempt::in_job(&records, done)));
+        attempt.set(run_attempt(handler.clone(), Attempt::in_job(&group, &records, done)));
     }
 }
 
-async fn run_attempt<F>(handler: impl FnOnce(Attempt) -> F, attempt: Attempt) -> Result<(), HandlerError>
+async fn run_attempt<F>(
+    handler: impl FnOnce(Attempt) -> F,
+    attempt: Option<Attempt>,
+) -> Result<(), HandlerError>
 where
     F: Future<Output = Result<(), HandlerError>>,
 {
+    let Some(attempt) = attempt else { return Ok(()) };
     let result = AssertUnwindSafe(async move { handler(attempt).await }).catch_unwind().await;
     result.unwrap_or_else(|panic| Err(panic_error(&*panic)))
 }
@@ -112,8 +118,6 @@ fn panic_error(panic: &(dyn Any + Send)) -> HandlerError {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use super::*;
     use crate::fixtures::test_record;
 
@@ -132,9 +136,9 @@ mod tests {
             assert!(attempt.offset.0 != 2, "offset {}", attempt.offset);
             Ok(())
         };
-        assert_eq!(summary(run_job(handler, records(2), Duration::MAX).await), (2, None));
+        assert_eq!(summary(run_job(handler, "g".into(), records(2), Duration::MAX).await), (2, None));
         assert_eq!(
-            summary(run_job(handler, records(5), Duration::MAX).await),
+            summary(run_job(handler, "g".into(), records(5), Duration::MAX).await),
             (2, Some("the handler panicked: offset 2".into()))
         );
     }
@@ -147,7 +151,7 @@ mod tests {
             }
             Ok(())
         };
-        let end = run_job(handler, records(5), Duration::from_secs(3)).await;
+        let end = run_job(handler, "g".into(), records(5), Duration::from_secs(3)).await;
         let JobEnd::Suspended { done: 1, attempt } = end else {
             panic!("the job is not suspended at its second record")
         };

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use quire_protocol::dead_letter::MESSAGE_HEADER;
+use quire_protocol::dead_letter::is_reserved_header;
 
 use crate::consumer::ConsumedRecord;
 use crate::pool::DeadLetter;
@@ -48,16 +48,13 @@ impl Filter {
 }
 
 fn header_text<'a>(record: &'a ConsumedRecord, name: &str) -> Option<&'a str> {
-    match record.header_str(name) {
-        None if name == DeadLetter::ERROR_HEADER => record.header_str(MESSAGE_HEADER),
-        text => text,
-    }
+    if name == DeadLetter::ERROR_HEADER { DeadLetter::error_of(record) } else { record.header_str(name) }
 }
 
 /// Header names may repeat; one matching value is enough. Of a dead letter's headers only the last counts, because the others
 /// describe an earlier failure.
 fn has_header(record: &ConsumedRecord, name: &str, value: &Bytes) -> bool {
-    let counted = if DeadLetter::HEADERS.contains(&name) { 1 } else { usize::MAX };
+    let counted = if is_reserved_header(name) { 1 } else { usize::MAX };
     let newest_first = record.headers.iter().rev().filter(|header| header.key == name);
     newest_first.take(counted).any(|header| header.value.as_ref() == Some(value))
 }

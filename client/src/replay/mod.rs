@@ -177,7 +177,7 @@ impl ReplayBuilder {
     }
 
     /// Only records whose last header of this name contains this text. More headers narrow the choice: all of them.
-    /// [`DeadLetter::ERROR_HEADER`](crate::DeadLetter::ERROR_HEADER) also matches the cause in a share group's letter.
+    /// [`DeadLetter::ERROR_HEADER`](crate::DeadLetter::ERROR_HEADER) also matches the error in a letter of an earlier release.
     #[must_use]
     pub fn header_containing(mut self, name: impl Into<String>, text: impl Into<String>) -> ReplayBuilder {
         self.filter.header_parts.push((name.into(), text.into()));

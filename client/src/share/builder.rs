@@ -43,6 +43,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// - `Ok` accepts the record. After an error, any member gets it again once the back-off is over. [`HandlerError::dead`] rejects it.
 /// - A new group starts at the beginning of its topics, and skips aborted records. A record that is rejected, or that fails five times,
 ///   becomes a dead letter in the topic `dlq.GROUP`. An existing group keeps its settings.
+/// - `quire group retry` gives dead letters to the handler again, with their first position.
 /// - The member renews a record's lock while the handler runs, and keeps it when the partition's leader changes. If the member loses the
 ///   lock, it cancels the handler, and the record is delivered again.
 /// - The member takes one record for each free worker. For quick handlers it also takes those that it can start within 10 ms.
@@ -72,6 +73,7 @@ impl Client {
         let settings = Settings {
             group: name.into(),
             client_name: format!("quire-client/{}", env!("CARGO_PKG_VERSION")),
+            reads_retries: true,
             ..Settings::default()
         };
         let limits = Limits {
@@ -157,7 +159,7 @@ impl ShareGroupBuilder {
         H: FnOnce(Attempt) -> F + Clone + Send + 'static,
         F: Future<Output = Result<(), HandlerError>> + Send + 'static,
     {
-        let job_factory = job_factory(handler, self.limits.attempt_timeout);
+        let job_factory = job_factory(handler, &self.settings.group, self.limits.attempt_timeout);
         let start = async {
             self.check_topics(Duration::MAX).await?;
             Ok(self.start_driver(job_factory)?.0)
@@ -176,7 +178,7 @@ impl ShareGroupBuilder {
         H: FnOnce(Attempt) -> F + Clone + Send + 'static,
         F: Future<Output = Result<(), HandlerError>> + Send + 'static,
     {
-        let job_factory = job_factory(handler, self.limits.attempt_timeout);
+        let job_factory = job_factory(handler, &self.settings.group, self.limits.attempt_timeout);
         let started_at = Instant::now();
         self.check_topics(START_TIMEOUT).await?;
         let (pool, joined) = self.start_driver(job_factory)?;
@@ -213,7 +215,7 @@ impl ShareGroupBuilder {
         H: FnOnce(Attempt) -> F + Clone + Send + 'static,
         F: Future<Output = Result<(), HandlerError>> + Send + 'static,
     {
-        let job_factory = job_factory(handler, self.limits.attempt_timeout);
+        let job_factory = job_factory(handler, &self.settings.group, self.limits.attempt_timeout);
         Ok(self.start_driver(job_factory)?.0)
     }
 

@@ -29,7 +29,7 @@ use crate::slow_warning::WARNING_INTERVAL;
 use crate::warning_limit::WarningLimit;
 
 use super::decoder::Decoder;
-use super::leaders::{Leaders, find_leaders};
+use super::leaders::{Leaders, find_leaders, forgive_retry_topic};
 use super::link::{Link, LinkEvent};
 use super::member::Member;
 use super::scheduler::{Action, JobId, Scheduler};
@@ -210,8 +210,7 @@ impl Driver {
             match assignment {
                 Ok(assigned) => {
                     self.assigned = assigned;
-                    self.lookup =
-                        Some(Box::pin(find_leaders(self.client.clone(), self.wanted_partitions(), None)));
+                    self.lookup = Some(Box::pin(self.find_leaders(None)));
                 }
                 Err(error) => self.stop_with_error(now, error),
             }
@@ -229,6 +228,10 @@ impl Driver {
                 self.on_error(now, None, error);
             }
         }
+    }
+
+    fn find_leaders(&self, suspect: Option<BrokerId>) -> impl Future<Output = Leaders> + use<> {
+        find_leaders(self.client.clone(), self.member.group.clone(), self.wanted_partitions(), suspect)
     }
 
     /// Returns the partitions to fetch, and those whose acknowledgements wait for a leader.
@@ -277,7 +280,9 @@ impl Driver {
             let (&topic, name) = topic.ok_or("it returned records of a topic that was not fetched")?;
             let id = TopicPartition { topic, partition: PartitionIndex(fetched.partition) };
             match &fetched.error {
-                Some(error) => errors.push((id, broker_error(error, ""))),
+                Some(error) => {
+                    errors.push((id, forgive_retry_topic(&self.member.group, name, broker_error(error, ""))))
+                }
                 None => acquired.push(decoder.decode(id, name, fetched, &mut batches)?),
             }
         }
@@ -381,7 +386,7 @@ impl Driver {
         }
 
         if self.lookup.is_none() {
-            let find = find_leaders(self.client.clone(), self.wanted_partitions(), suspect);
+            let find = self.find_leaders(suspect);
             self.lookup = Some(Box::pin(tokio::time::sleep(LOOKUP_RETRY_INTERVAL).then(|()| find)));
         }
     }

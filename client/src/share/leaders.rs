@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use quire_protocol::{BrokerId, CollectBTree, ErrorCode, LeaderEpoch, TopicId, TopicPartition};
+use quire_protocol::{BrokerId, CollectBTree, ErrorCode, LeaderEpoch, TopicId, TopicPartition, retry};
 
 use crate::client::Client;
 use crate::error::Error;
@@ -20,13 +20,18 @@ pub(super) struct Leaders {
 }
 
 /// Looks up the leaders anew. `suspect` is a broker that has failed, and is asked last because it may still claim to lead.
-pub(super) async fn find_leaders(client: Client, assigned: Partitions, suspect: Option<BrokerId>) -> Leaders {
+pub(super) async fn find_leaders(
+    client: Client,
+    group: String,
+    assigned: Partitions,
+    suspect: Option<BrokerId>,
+) -> Leaders {
     let mut leaders = Leaders::default();
     for (id, name) in assigned.iter().map(|(id, name)| (id.topic, name)).collect_map() {
         let topic = match look_up(&client, id, name, suspect).await {
             Ok(topic) => Some(topic),
             Err(error) => {
-                leaders.error = Some(error);
+                leaders.error = Some(forgive_retry_topic(&group, name, error));
                 // The known leaders may work although no broker has answered.
                 client.metadata().cached_topic(name).filter(|topic| topic.id == id)
             }
@@ -48,6 +53,17 @@ pub(super) async fn find_leaders(client: Client, assigned: Partitions, suspect: 
         }
     }
     leaders
+}
+
+/// The permission on a retry topic ends with that topic. The group then revokes the partition, so the member must not stop.
+pub(super) fn forgive_retry_topic(group: &str, topic: &str, error: Error) -> Error {
+    match error.code() == Some(ErrorCode::NotAuthorized) && topic == retry::topic_of(group) {
+        true => Error::broker(
+            ErrorCode::UnknownTopic,
+            format!("the retry topic \"{topic}\" is gone; a new assignment follows"),
+        ),
+        false => error,
+    }
 }
 
 async fn look_up(

@@ -30,6 +30,7 @@ mod ranges;
 mod read_settings;
 mod replaced_profiles;
 mod replaying;
+mod retrying;
 mod sending_once;
 mod sharing;
 mod situations;

@@ -6,13 +6,15 @@ use std::time::Duration;
 use quire_broker::Broker;
 use quire_client::acl::{AclBinding, Operation, ResourceType};
 use quire_client::{
-    Acl, AclOperation, Client, Condition, ConsumeError, Error, ErrorCode, GroupConsumer, Groups, KeyHash,
-    NewTopic, Partitioner, Profile, Record, SendIfError,
+    Acl, AclOperation, Attempt, Client, Condition, ConsumeError, Error, ErrorCode, GroupConsumer, Groups,
+    HandlerError, KeyHash, NewTopic, Offset, Partitioner, Profile, Record, SendIfError,
 };
 use tempfile::TempDir;
 use tokio::time::timeout;
 
 use crate::grouping::member_builder;
+use crate::retrying::send_retry;
+use crate::sharing::until_stats;
 use crate::support::{TIMEOUT, connect, fast_retry_config, record};
 
 /// A broker with a topic `t` of one record, its administrator, and an anonymous client.
@@ -138,16 +140,56 @@ async fn worker_pool_needs_its_permissions_at_the_start_and_ends_without_them() 
     two.grant(AclOperation::Consume, "t").await;
     two.grant(AclOperation::Join, "").await;
     let member = member_builder(&two.guest, "g").session_timeout(Duration::from_secs(3));
-    let start = || member.clone().workers(1).start(async |_| Ok(()));
-    for (operation, flag) in [(AclOperation::Manage, "--prefix"), (AclOperation::Produce, "--topic")] {
-        let message = start().await.expect_err("it may not produce").to_string();
-        assert!(message.contains(&format!("quire acl add anonymous produce {flag} g.dead")), "{message}");
-        two.grant(operation, "g.dead").await;
+    let start = || member.clone().workers(1).dead_letter_topic("failed").start(async |_| Ok(()));
+    for (operation, role) in [(AclOperation::Produce, "produce"), (AclOperation::Manage, "manage")] {
+        let message = start().await.expect_err("it lacks a permission").to_string();
+        assert!(message.contains(&format!("quire acl add anonymous {role} --topic failed")), "{message}");
+        two.grant(operation, "failed").await;
     }
     let pool = start().await.expect("it starts");
     two.admin.admin().remove_acl(AdminAndGuest::acl(AclOperation::Join, "")).await.expect("taken away");
     let error = pool.run_until(tokio::time::sleep(TIMEOUT)).await.expect_err("it may not join");
     assert!(error.to_string().contains("may not join"), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_pools_letters_and_retries_need_no_grant_and_show_no_record_to_others() {
+    let two = AdminAndGuest::start().await;
+    two.grant(AclOperation::Consume, "t").await;
+    two.grant(AclOperation::Join, "g").await;
+    let handler = async |attempt: Attempt| match attempt.value_str() {
+        Some("again") => Ok(()),
+        _ => Err(HandlerError::dead("malformed")),
+    };
+    let pool = member_builder(&two.guest, "g").workers(1).start(handler).await.expect("it starts");
+    until_stats(&pool, "the letter is stored", |stats| stats.dead == 1).await;
+    send_retry(&two.admin, "g", Offset(0), "again").await;
+    until_stats(&pool, "the retry is done", |stats| stats.processed == 1).await;
+
+    // The member's permission ends with the retry topic.
+    two.admin.admin().purge_topic("dlq.g.retries").await.expect("purged");
+    until_stats(&pool, "the partition is revoked", |stats| stats.partitions == 1).await;
+    pool.shutdown().await.expect("it leaves");
+
+    send_retry(&two.admin, "g", Offset(0), "again").await;
+    for (operation, prefix) in [(AclOperation::Consume, "t"), (AclOperation::Join, "g")] {
+        two.admin.admin().remove_acl(AdminAndGuest::acl(operation, prefix)).await.expect("taken away");
+    }
+    two.grant(AclOperation::Consume, "dlq.").await;
+    two.grant(AclOperation::Produce, "dlq.").await;
+    for topic in ["dlq.g", "dlq.g.retries"] {
+        let read = async { two.guest.consumer().topic(topic).build().await?.try_next().await };
+        let refusal = read.await.expect_err("it may not read the origin").to_string();
+        assert!(refusal.contains("records of \"t\""), "{refusal}");
+    }
+    let refusal = two
+        .guest
+        .producer()
+        .build()
+        .send("dlq.g.retries", record("forged"))
+        .await
+        .expect_err("it is not its group");
+    assert!(refusal.to_string().contains("may not reset"), "{refusal}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

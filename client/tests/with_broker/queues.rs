@@ -21,7 +21,7 @@ fn mailers(client: &Client) -> ShareGroupBuilder {
     client.share_group("mailers").topics(["t"])
 }
 
-async fn until_letters(client: &Client, topic: &str, count: usize) -> Vec<ConsumedRecord> {
+pub async fn until_letters(client: &Client, topic: &str, count: usize) -> Vec<ConsumedRecord> {
     wait_within(TIMEOUT, "the dead letters", async || {
         let letters = read_to_end(client.consumer().topic(topic).build().await.ok()?).await;
         (letters.len() == count).then_some(letters)
@@ -56,7 +56,7 @@ async fn waiting_job_runs_and_its_letter_has_the_error_and_the_headers() {
     let origin = DeadLetter::parse(&letter).expect("a dead letter");
     assert_eq!((origin.topic.as_str(), origin.error.as_str()), ("t", "550 no such user"));
     let copy = DeadLetter::original_record(&letter);
-    assert_eq!((copy.key, copy.value, copy.headers), (job.key, job.value, job.headers));
+    assert_eq!((copy.key, copy.value, copy.headers), (job.key, job.value, job.headers[..1].to_vec()));
 
     let config = client.admin().describe_topic_metadata("dlq.mailers").await.expect("described").config;
     assert_eq!(
@@ -103,7 +103,10 @@ async fn existing_group_keeps_its_settings() {
         .expect("unset");
 
     let _pool = mailers(client).start(async |_| Ok(())).await.expect("it starts");
-    assert_eq!(own_settings(client).await, BTreeMap::new());
+    assert_eq!(
+        Vec::from_iter(own_settings(client).await.into_keys()),
+        [quire_protocol::retry::ENABLE_SETTING]
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]

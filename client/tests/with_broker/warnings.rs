@@ -4,7 +4,7 @@ use std::fmt::{Debug, Write};
 use std::sync::{Mutex, Once};
 use std::time::Duration;
 
-use quire_client::{Attempt, NewTopic};
+use quire_client::Attempt;
 use quire_test_support::wait_within;
 use quire_testing::TestBroker;
 use tracing::field::Field;
@@ -66,31 +66,4 @@ async fn members_from_build_name_a_missing_topic_once_a_minute() {
         let [warning] = &warnings[..] else { panic!("{warnings:?}") };
         assert!(warning.contains("odrers") && warning.contains("did you mean \"orders\""), "{warning}");
     }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn dead_letters_expire_only_by_a_chosen_retention_or_with_a_warning() {
-    collect_warnings();
-    let broker = TestBroker::with_topic("t", 1).await;
-    broker.create_topic(NewTopic::new("inheriting.dead")).await;
-    broker.create_topic(NewTopic::new("chosen.dead").config("retention.ms", "86400000")).await;
-    // The second pool of a group finds the topic that the first has created.
-    for group in ["inheriting", "chosen", "created", "created"] {
-        let pool = broker.client().consumer().group(group).topics(["t"]).workers(1);
-        pool.start(async |_: Attempt| Ok(())).await.expect("it starts").shutdown().await.expect("it stops");
-    }
-
-    let created = broker.client().admin().describe_topic_metadata("created.dead").await.expect("it exists");
-    let settings = ["retention.ms", "retention.bytes", "errors.deadletterqueue.group.enable"];
-    assert_eq!(
-        settings.map(|key| created.config.get(key).map(String::as_str)),
-        ["-1", "-1", "true"].map(Some)
-    );
-
-    let mut warnings = warnings_with("retention");
-    warnings.retain(|line| {
-        ["inheriting.dead", "chosen.dead", "created.dead"].iter().any(|topic| line.contains(topic))
-    });
-    let [warning] = &warnings[..] else { panic!("{warnings:?}") };
-    assert!(warning.contains("quire topic alter inheriting.dead --config retention.ms=-1"), "{warning}");
 }

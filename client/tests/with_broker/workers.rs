@@ -165,7 +165,7 @@ async fn errors_panics_and_timeouts_are_retried_and_become_dead_letters() {
             DeadLetter::parse(record).expect("headers");
         format!("{topic} {offset} {group} {attempts} {error}")
     };
-    let letters: BTreeSet<_> = dead_letters(rig.client(), "g.dead").await.iter().map(show).collect();
+    let letters: BTreeSet<_> = dead_letters(rig.client(), "dlq.g").await.iter().map(show).collect();
     assert_eq!(
         Vec::from_iter(letters),
         [
@@ -264,7 +264,7 @@ async fn fenced_member_cancels_its_handlers_and_rejoins() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn rejected_dead_letter_ends_the_pool_without_skipping_its_record() {
+async fn a_record_that_is_too_large_for_a_copy_gets_a_letter_with_its_position() {
     let rig = TestBroker::with_topic("t", 1).await;
     let small = NewTopic::new("small").config("max.message.bytes", "4096");
     rig.client().admin().create_topic(small).await.expect("created");
@@ -276,15 +276,26 @@ async fn rejected_dead_letter_ends_the_pool_without_skipping_its_record() {
         producer.send("t", Record::new("k", value)).await.expect("acknowledged");
     }
     let handler = async |_: Attempt| Err(HandlerError::dead("malformed"));
-    let run = group(rig.client()).workers(2).dead_letter_topic("small").run(handler, sleep(TIMEOUT));
-    let error = run.await.expect_err("the second dead letter is too large");
-    let PoolError::DeadLetterRejected { offset: Offset(1), cause, .. } = &error else { panic!("{error}") };
-    assert_eq!(cause.code(), Some(ErrorCode::RecordTooLarge));
-    assert_eq!(committed_records(rig.client()).await, 1);
-    assert_eq!(dead_letters(rig.client(), "small").await[0].value.as_ref().map(Bytes::len), Some(2 << 20));
+    let pool =
+        group(rig.client()).workers(2).dead_letter_topic("small").start(handler).await.expect("it starts");
+    until_stats(&pool, "both are letters", |stats| stats.dead == 2).await;
+    pool.shutdown().await.expect("it leaves");
+    let letters = dead_letters(rig.client(), "small").await;
+    assert_eq!(
+        Vec::from_iter(letters.iter().map(|it| it.value.as_ref().map(Bytes::len))),
+        [Some(2 << 20), None]
+    );
+    assert_eq!(DeadLetter::parse(&letters[1]).map(|letter| letter.offset), Some(Offset(1)));
 
+    // This record exceeds a request.
+    producer.send("t", Record::new("k", vec![0; 5 << 20])).await.expect("acknowledged");
     let pool = group(rig.client()).workers(2).start(handler).await.expect("it starts");
     until_stats(&pool, "the default topic takes it", |stats| stats.dead == 1).await;
+    let letter = dead_letters(rig.client(), "dlq.g").await.remove(0);
+    assert_eq!(
+        (DeadLetter::parse(&letter).map(|letter| letter.offset), letter.value),
+        (Some(Offset(2)), None)
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -305,7 +316,7 @@ async fn mistakes_are_reported_at_the_start() {
         let error = pool.start(async |_| Ok(())).await.expect_err(expected).to_string();
         assert!(error.contains(expected), "{error}");
     }
-    assert!(rig.client().admin().describe_topic("g.dead").await.is_err(), "a failed start creates nothing");
+    assert!(rig.client().admin().describe_topic("dlq.g").await.is_err(), "a failed start creates nothing");
 }
 
 /// Starts a broker whose group `g` has committed offset 1, and whose log holds only the offsets 3 and 4.

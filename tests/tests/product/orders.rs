@@ -87,8 +87,12 @@ async fn bill_under_faults(folder: &Path) -> Result<()> {
         member.wait_for_success().await?;
     }
     // The service turns an event that arrives out of order into a dead letter.
-    let dead_letters = read_topic(&client, "billing.dead").await?;
-    ensure!(dead_letters.is_empty(), "{dead_letters:?}");
+    let topics = client.admin().list_topics().await?;
+    ensure!(
+        topics.iter().all(|topic| topic.name != "dlq.billing"),
+        "{:?}",
+        read_topic(&client, "dlq.billing").await?
+    );
     for topic in ["orders", "invoices"] {
         let values = values_by_key(&client, topic).await?;
         ensure!(values.len() as u64 == orders, "{topic} has {} keys", values.len());

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use quire_engine::controller::{ChangeGroupConfig, Feature, Image, Request};
 use quire_engine::group_config::{self, Overrides, keys};
-use quire_protocol::{ErrorCode, command, sentence};
+use quire_protocol::{ErrorCode, command, dead_letter, sentence};
 use quire_shard::error::{RequestError, Result};
 use tokio::time::timeout;
 
@@ -32,17 +32,25 @@ pub(crate) async fn set_up(caller: &Caller, group: &str, stated: &Overrides) -> 
     add_settings(caller, group, if caller.protocol == Protocol::Kafka { &[] } else { &native }, stated).await
 }
 
-/// Gives a worker pool's group its dead-letter topic. A topic that the program states replaces one that no user has set.
+/// Gives a worker pool's group the dead-letter topic that its program states, or else the default. A user's setting stays.
 pub(crate) async fn set_up_pool(caller: &Caller, group: &str, topic: Option<&str>) -> Result<()> {
-    let mut stated = Overrides::new();
-    if let Some(topic) = topic {
-        stated = read_stated([(keys::DEAD_LETTER_TOPIC.to_owned(), topic.to_owned())].into())?;
-        let image = caller.image();
-        if check_stated(&image, group, &stated).is_err() {
-            letter_topic::check_stated(caller, &image, &stated[keys::DEAD_LETTER_TOPIC], true).await?;
-        }
-    }
+    let image = caller.image();
+    let stating = |topic: String| Overrides::from([(keys::DEAD_LETTER_TOPIC.to_owned(), topic)]);
+    let Some(topic) = topic else {
+        let current = image.group_config(group).share.dead_letter_topic;
+        let was_stated = image.automatic_settings(group).any(|name| name == keys::DEAD_LETTER_TOPIC)
+            && current.is_some_and(|name| !dead_letter::is_default_topic(group, &name));
+        let default = match was_stated {
+            true => stating(letter_topic::choose(caller, &image, group).await?),
+            false => Overrides::new(),
+        };
+        return add_settings(caller, group, &[], &default).await;
+    };
 
+    let stated = read_stated(stating(topic.to_owned()))?;
+    if check_stated(&image, group, &stated).is_err() {
+        letter_topic::check_stated(caller, &image, &stated[keys::DEAD_LETTER_TOPIC], true).await?;
+    }
     add_settings(caller, group, &[], &stated).await?;
     check_stated(&caller.image(), group, &stated)
 }

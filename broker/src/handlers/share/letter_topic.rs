@@ -49,6 +49,14 @@ pub(super) async fn check_stated(caller: &Caller, image: &Image, name: &str, is_
         return if has_prefix { Ok(()) } else { access::authorize(caller, Operation::Create, resource) };
     };
 
+    if topic.config.cleanup.compacts() {
+        let why = "it is compacted, so it would keep only one dead letter of each key; set cleanup.policy=delete, or choose another topic";
+        return Err(RequestError::new(
+            ErrorCode::InvalidConfig,
+            format!("topic {name:?} cannot take dead letters: {why}"),
+        ));
+    }
+
     // The first letter changes the topic's settings.
     let may_adopt = is_pool
         && !topic.has_own_value(TOPIC_SETTING)

@@ -59,6 +59,8 @@ pub(crate) struct Settings {
     pub reads_max: usize,
     /// Whether the program stores its offsets, so that a reset does not move the member.
     pub has_own_offsets: bool,
+    /// Whether the member also reads its group's retry topic.
+    pub reads_retries: bool,
 }
 
 impl Settings {
@@ -156,6 +158,8 @@ pub(crate) struct Membership {
     may_be_member: bool,
     /// Whether the topics have changed since the last heartbeat.
     has_new_topics: bool,
+    /// As in the last response. The coordinator adds it to each subscription that the member sends.
+    retry_topic: String,
     /// Counts the changes of the assignment.
     rebalances: u64,
 }
@@ -312,6 +316,7 @@ impl Membership {
             heartbeats,
             may_be_member: false,
             has_new_topics: false,
+            retry_topic: String::new(),
             rebalances: 0,
         }
     }
@@ -463,6 +468,11 @@ impl Membership {
         response: &GroupHeartbeatResponse,
         actions: &mut Vec<Action>,
     ) {
+        if self.retry_topic != response.retry_topic {
+            self.retry_topic.clone_from(&response.retry_topic);
+            self.has_new_topics = true;
+        }
+
         let millis = |millis: u32| Duration::from_millis(millis.into());
         let nonzero = |ms: u32| (ms > 0).then(|| millis(ms));
         let interval = nonzero(response.heartbeat_interval_ms).unwrap_or(self.heartbeats.interval);
@@ -624,6 +634,7 @@ impl Membership {
             reads_max: (settings.reads_max != limits::GROUP_MEMBER_READS_DEFAULT)
                 .then_some(settings.reads_max as u32),
             has_own_offsets: settings.has_own_offsets,
+            reads_retries: settings.reads_retries,
             ..GroupHeartbeatRequest::default()
         }
     }

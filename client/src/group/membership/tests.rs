@@ -53,6 +53,7 @@ impl TestMember {
             rebalance_timeout: Duration::from_secs(5),
             reads_max: limits::GROUP_MEMBER_READS_DEFAULT,
             has_own_offsets: false,
+            reads_retries: false,
         };
         TestMember { membership: Membership::new(now, settings, "m".into()), now }
     }

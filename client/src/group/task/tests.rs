@@ -49,6 +49,7 @@ impl TaskFixture {
             rebalance_timeout: Duration::from_secs(60),
             reads_max: 10,
             has_own_offsets: false,
+            reads_retries: false,
         };
         let options = Options {
             from: Position::Beginning,
