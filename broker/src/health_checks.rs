@@ -66,6 +66,7 @@ checks! {
     AuthorityExpiring "authority-expiring" Error,
     TransactionHanging "transaction-hanging" Error,
     PartitionersDisagree "partitioners-disagree" Error,
+    DeadLettersFailing "dead-letters-failing" Error,
     MirrorFailing "mirror-failing" Error,
     ArchiveStalled "archive-stalled" Error,
     ArchiveDamaged "archive-damaged" Error,

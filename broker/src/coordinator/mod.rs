@@ -24,6 +24,7 @@ use quire_engine::Time;
 use quire_engine::controller::{self, Feature};
 use quire_engine::group::coordinator::GroupMachine;
 use quire_engine::group::description::GroupOffsets;
+use quire_engine::group::readers::ReaderPosition;
 use quire_engine::group::records::CommittedOffset;
 use quire_engine::group::request::{ConnectionId, FetchOffsets};
 use quire_engine::group::{CoordinatorError, GroupSettings, Groups, Request, Response, UnstableOffset};
@@ -206,6 +207,20 @@ impl Coordinators {
     ) -> Result<Vec<(Arc<str>, GroupCut)>> {
         let found = self.groups.inspect_each(coordinators, |it| it.groups().offsets_for_point()).await?;
         Ok(found.into_iter().flatten().collect())
+    }
+
+    /// Returns the readers of these partitions among the groups of some coordinators. Returns `None` unless all of those are active here.
+    pub(crate) async fn reader_positions(
+        &self,
+        coordinators: &[u32],
+        partitions: Arc<[TopicPartition]>,
+    ) -> Option<Vec<ReaderPosition>> {
+        let is_wanted = |id: &TopicPartition| coordinators.contains(&id.partition.0);
+        let found = self
+            .groups
+            .inspect_where(is_wanted, move |_, it| it.groups().reader_positions(&partitions))
+            .await;
+        (found.len() == coordinators.len()).then(|| found.concat())
     }
 
     /// Returns the offsets of open transactions in the groups that this broker coordinates.

@@ -4,7 +4,9 @@ use std::sync::Arc;
 
 use quire_engine::controller::{Feature, Request, check_topic_name};
 use quire_host::metadata_log::ProposeError;
-use quire_protocol::{ErrorCode, PartitionIndex, command, group_name, limits, retry, sentence};
+use quire_protocol::{
+    ErrorCode, PartitionIndex, TopicPartition, command, group_name, limits, retry, sentence,
+};
 use quire_shard::error::{RequestError, Result};
 
 use super::access::{self, GroupAction, Operation, Resource};
@@ -25,12 +27,21 @@ pub(crate) struct PoolFailures {
 
 /// Stores the letters of the first records. Returns the dead-letter topic, and the number of letters that are committed.
 pub(crate) async fn write(caller: &Caller, failures: PoolFailures) -> Result<(Arc<str>, usize)> {
-    let PoolFailures { group, letter_topic, topic, partition, records } = failures;
+    let (group, topic) = (failures.group.clone(), failures.topic.clone());
     group_name::check(&group).map_err(|why| RequestError::invalid(why.to_string()))?;
     access::check_group(caller, GroupAction::Join, &group)?;
-    if !records.is_empty() {
-        access::authorize(caller, Operation::Read, Resource::Topic(&topic))?;
+    if failures.records.is_empty() {
+        return set_up_and_write(caller, failures).await;
     }
+
+    access::authorize(caller, Operation::Read, Resource::Topic(&topic))?;
+    let outcome = set_up_and_write(caller, failures).await;
+    caller.context.features.shares.report_letter_attempt(&group, &topic, &outcome);
+    outcome
+}
+
+async fn set_up_and_write(caller: &Caller, failures: PoolFailures) -> Result<(Arc<str>, usize)> {
+    let PoolFailures { group, letter_topic, topic, partition, records } = failures;
     creation::set_up_pool(caller, &group, letter_topic.as_deref()).await?;
 
     let shares = &caller.context.features.shares;
@@ -41,7 +52,7 @@ pub(crate) async fn write(caller: &Caller, failures: PoolFailures) -> Result<(Ar
 
     let source = describe::find_topics(caller, &[topic])?.pop().expect("one topic was named");
     let source = source.map_err(|failure| failure.error)?;
-    let origin = quire_protocol::TopicPartition { topic: source.id, partition };
+    let origin = TopicPartition { topic: source.id, partition };
     let config = caller.image().share_config(&group, source.id);
     let destination = shares.dead_letters.prepare(&group, origin, &config).await?;
     let account = shares.open_account(&caller.principal, &group);

@@ -1,9 +1,11 @@
 //! Collects the findings that this broker reports, for its status and its metrics. The controller adds those of the whole cluster.
 
 use std::collections::BTreeSet;
+use std::time::Instant;
 
 use quire_engine::controller::image::events::Event;
 use quire_engine::controller::{Image, Request};
+use quire_protocol::sync::lock;
 use quire_protocol::{BrokerId, command, is_internal_topic, sentence};
 use quire_shard::error::Result;
 
@@ -32,6 +34,7 @@ pub(crate) fn conditions(
         }
     }
     findings.extend(hanging::findings(&context.features.transactions.hanging.borrow(), image, &is_visible));
+    findings.extend(lock(&context.features.shares.letter_failures).findings(Instant::now(), &is_visible));
     if context.cluster.is_controller() {
         findings.extend(unchecked_copies::findings(image, &is_visible));
         findings.extend(find_single_replicas(image, |topic| is_visible(topic, None)));

@@ -2,7 +2,9 @@
 
 mod claims;
 pub(crate) mod dead_letters;
+mod finished;
 pub(crate) mod letter_batch;
+pub(crate) mod letter_failures;
 mod partition;
 mod rejected;
 mod status;
@@ -11,6 +13,7 @@ mod task;
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::time::Instant;
 
 use futures_util::future::BoxFuture;
 use quire_base::budget::{Account, Budget, Reservation};
@@ -24,6 +27,7 @@ use quire_shard::{PartitionHandle, Partitions};
 
 use self::claims::Claims;
 use self::dead_letters::DeadLetters;
+use self::letter_failures::LetterFailures;
 pub(crate) use self::partition::{Acquisition, Attachment, Holder, LedShare, NextRead};
 use self::store::StateStore;
 pub(crate) use self::store::is_temporary;
@@ -64,6 +68,7 @@ pub(crate) struct Shares {
     store: StateStore,
     claims: Claims,
     pub(crate) dead_letters: DeadLetters,
+    pub(crate) letter_failures: Mutex<LetterFailures>,
     letter_writers: Arc<Budget>,
     memory: Arc<Budget>,
     accounts: ByGroup<String, Weak<GroupAccount>>,
@@ -90,12 +95,14 @@ impl Shares {
             metrics,
             memory_bytes,
         } = options;
+        finished::start(&cluster, partitions.clone(), coordinators.clone(), stopping);
         let shares = Arc::new(Shares {
             store: StateStore::start(&cluster, coordinators),
             dead_letters: DeadLetters::start(&cluster, partitions, key_layouts, clock.clone()),
             letter_writers: Budget::new(rejected::WRITERS_MAX, rejected::WRITERS_PER_GROUP),
             memory: Budget::new(memory_bytes, memory_bytes / 2),
             accounts: Mutex::default(),
+            letter_failures: Mutex::default(),
             warnings: LogThrottle::default(),
             led: Mutex::default(),
             claims: Claims::default(),
@@ -129,6 +136,12 @@ impl Shares {
         });
         accounts.insert(key, Arc::downgrade(&account));
         account
+    }
+
+    /// Records whether an attempt has stored the letters of a group's records of `topic`.
+    pub(crate) fn report_letter_attempt<T>(&self, group: &str, topic: &str, outcome: &Result<T>) {
+        let cause = outcome.as_ref().err().map(|error| &error.message);
+        lock(&self.letter_failures).on_attempt(Instant::now(), group, topic, cause);
     }
 
     /// Attaches a session to a share partition. The first one starts its load.

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quire_base::tasks::blocking;
+use quire_host::metadata_log::Metadata;
 use quire_protocol::transaction::IsolationLevel;
 use quire_protocol::{ErrorCode, Offset};
 use quire_shard::error::Result;
@@ -28,7 +29,7 @@ impl LedShare {
             // Each append leads to a commit, which signals the letters that remain.
             self.letters_due.notified().await;
             let mut has_failed = false;
-            while let Err(error) = Box::pin(self.write_first_letters()).await {
+            while let Err(error) = self.attempt_letters().await {
                 // The first append to a new topic fails while its leader opens the log.
                 if std::mem::replace(&mut has_failed, true) {
                     self.shares.dead_letters.warn(&self.account.group, &error);
@@ -39,6 +40,14 @@ impl LedShare {
             lock(&self.state).letter_error = None;
             self.offer();
         }
+    }
+
+    async fn attempt_letters(&self) -> Result<()> {
+        let outcome = Box::pin(self.write_first_letters()).await;
+        if let Some(topic) = self.shares.cluster.metadata.image().topic(self.log.id().topic) {
+            self.shares.report_letter_attempt(&self.account.group, &topic.name, &outcome);
+        }
+        outcome
     }
 
     async fn write_first_letters(&self) -> Result<()> {

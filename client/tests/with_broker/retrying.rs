@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex};
 
 use quire_client::{
     Attempt, Client, ConsumedRecord, DeadLetter, HandlerError, NewTopic, Offset, PartitionIndex, Position,
-    Record, Timestamp, WorkerPool,
+    Record, Timestamp, TopicAlteration, TopicPartition, WorkerPool,
 };
 use quire_protocol::retry::{self, RetryMark};
 use quire_test_support::wait_within;
@@ -168,4 +168,62 @@ async fn a_purge_erases_the_letters_and_retries_of_its_topic_or_names_their_topi
     admin.purge_topic("t").await.expect("purged");
     let left = admin.list_topics().await.expect("listed").into_iter().map(|topic| topic.name);
     assert_eq!(Vec::from_iter(left.filter(|name| !name.starts_with("__"))), ["u"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn finished_letters_and_retries_are_deleted_unless_a_reader_needs_them() {
+    let broker = TestBroker::with_topic("t", 1).await;
+    let (client, admin) = (broker.client(), broker.client().admin());
+    let groups = start_groups(client).await;
+    for (group, pool, _) in &groups {
+        for _ in 0..3 {
+            send_retry(client, group, Offset(0), "bad").await;
+        }
+        until_stats(pool, "the retries are letters again", |stats| stats.dead == 3).await;
+        until_letters(client, &format!("dlq.{group}"), 3).await;
+    }
+    for (group, topic, offset) in
+        [("alerts", "dlq.queue", 1), ("dlq.queue@sent", "dlq.queue", 3), ("dlq.pool@sent", "dlq.pool", 2)]
+    {
+        let topic = admin.describe_topic_metadata(topic).await.expect("described").id;
+        let offsets = [(TopicPartition { topic, partition: PartitionIndex(0) }, Offset(offset))].into();
+        admin.reset_group(group, &offsets, &Default::default()).await.expect("reset");
+    }
+
+    for (topic, start) in
+        [("dlq.pool.retries", 3), ("dlq.queue.retries", 3), ("dlq.pool", 2), ("dlq.queue", 1)]
+    {
+        let is_trimmed = async || {
+            admin.describe_topic(topic).await.expect("described").partitions[0].log_start == Offset(start)
+        };
+        wait_within(TIMEOUT, topic, is_trimmed).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn letters_that_cannot_be_stored_wait_and_are_a_finding() {
+    let broker = TestBroker::with_topic("t", 1).await;
+    let (client, admin) = (broker.client(), broker.client().admin());
+    let allowing =
+        |topic, value| TopicAlteration::new(topic).set("errors.deadletterqueue.group.enable", value);
+    let groups = start_groups(client).await;
+    let fail =
+        async || client.producer().build().send("t", Record::new("k", "bad")).await.expect("acknowledged");
+    fail().await;
+    for topic in ["dlq.pool", "dlq.queue"] {
+        until_letters(client, topic, 1).await;
+        admin.alter_topic(allowing(topic, "false")).await.expect("altered");
+    }
+
+    fail().await;
+    wait_within(TIMEOUT, "both groups are named", async || {
+        let findings = admin.cluster_report().await.expect("a status").findings;
+        findings.iter().filter(|finding| finding.check == "dead-letters-failing").count() == 2
+    })
+    .await;
+    assert!(groups[0].1.stats().dead_letter_error.is_some());
+    for topic in ["dlq.pool", "dlq.queue"] {
+        admin.alter_topic(allowing(topic, "true")).await.expect("altered");
+        until_letters(client, topic, 2).await;
+    }
 }

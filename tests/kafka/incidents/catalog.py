@@ -8,6 +8,7 @@ from .scenarios import archive, brokers, certificates, copies, disks, mirrors, n
 NOT_PROVOKED = {
     "segments-running-out",  # It needs 49,152 segments in one partition.
     "partitioners-disagree",  # It needs five minutes. A test of the engine provokes it, in tests/machines/cluster/keys.rs.
+    "dead-letters-failing",  # A test of the client provokes it, in client/tests/with_broker/retrying.rs.
     "dead-letters-unchecked",  # It needs a group that a broker of 0.1.3 has configured.
     "dead-letters-without-copies",  # A test of the command line provokes it, in tools/tests/cli/principals.rs.
 }

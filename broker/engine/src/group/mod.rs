@@ -42,6 +42,7 @@ mod noted_offsets;
 mod offsets;
 mod pending;
 mod quota;
+pub mod readers;
 pub mod records;
 mod recreated;
 mod refresh;

@@ -197,7 +197,8 @@ impl<M: Clone + PartialEq> SharePartition<M> {
             }
 
             let total = earlier.next_number();
-            let deliveries = Deliveries { total, lost: earlier.lost.saturating_add(member.is_native.into()) };
+            let lost = earlier.lost.saturating_add(member.is_native.into());
+            let deliveries = Deliveries { total, lost, may_have_crashed: true };
             let charged = if member.is_native { deliveries.lost } else { deliveries.failed() };
             let next = if charged < self.config.delivery_limit {
                 Phase::Available(deliveries)

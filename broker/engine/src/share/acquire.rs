@@ -2,7 +2,8 @@
 //!
 //! A crash fails every record that its member holds, so records that may have caused one are delivered with fewer others:
 //!
-//! - Kafka's clients get Kafka's rule. The portions halve with each failure, and the last delivery is of one record.
+//! - Kafka's clients get Kafka's rule for a record that was under way at a crash. The portions halve with each failure, and the last
+//!   delivery is of one record. A record that its members have only released has crashed nobody.
 //! - A native member reports its handler's failures, so only lost locks make a record *suspect*. The member holds one suspect of a
 //!   partition at a time, beside its other records. A record that would be given up if it were lost again is delivered alone.
 
@@ -295,7 +296,9 @@ impl<M: Clone + PartialEq> SharePartition<M> {
             true if is_last(earlier.lost) => Portion::Alone,
             true if earlier.lost >= SUSPECT_LOSSES => Portion::Suspect,
             true => Portion::Ordinary,
-            false if earlier.failed() < self.halving_threshold() => Portion::Ordinary,
+            false if !earlier.may_have_crashed || earlier.failed() < self.halving_threshold() => {
+                Portion::Ordinary
+            }
             false if is_last(earlier.failed()) => Portion::Alone,
             false => Portion::Halved,
         }

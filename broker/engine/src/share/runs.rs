@@ -44,10 +44,13 @@ pub(super) struct Deliveries {
     pub total: u16,
     /// Those that ended because a native member crashed or lost the lock. Another record may have been the cause.
     pub lost: u16,
+    /// Whether the record may have been under way when a member crashed or lost its lock. It is not stored, so it is true of every
+    /// loaded record that was delivered.
+    pub may_have_crashed: bool,
 }
 
 impl Deliveries {
-    pub const NONE: Deliveries = Deliveries { total: 0, lost: 0 };
+    pub const NONE: Deliveries = Deliveries { total: 0, lost: 0, may_have_crashed: false };
 
     /// The deliveries that count as the record's own failed attempts.
     pub fn failed(self) -> u16 {
@@ -74,7 +77,7 @@ impl<M: Clone + PartialEq> Runs<M> {
 
             let RunDetails { lost, wait, error, .. } =
                 all_details.next_if(|details| details.run == index).cloned().unwrap_or_default();
-            let deliveries = Deliveries { total, lost };
+            let deliveries = Deliveries { total, lost, may_have_crashed: total > 0 };
             let phase = match state {
                 RecordState::Available if wait.is_zero() => Phase::Available(deliveries),
                 RecordState::Available => Phase::Postponed { deliveries, until: now + wait },

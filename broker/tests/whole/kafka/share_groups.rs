@@ -364,11 +364,14 @@ async fn a_last_delivery_is_the_only_record_of_its_session() -> Result<()> {
     })
     .await?;
 
-    let mut other = Worker::connect(&broker, "c").await?;
-    other.partition = 1;
-    for deliveries in 1..=2 {
+    // The first worker crashes, and the second releases the record.
+    for (member, deliveries) in [("c", 1), ("d", 2)] {
+        let mut other = Worker::connect(&broker, member).await?;
+        other.partition = 1;
         assert_eq!(eventually(async || other.acquire().await).await?, [(0, 0, deliveries)]);
-        assert_eq!(other.acknowledge(&[(0, 0, &[RELEASE])]).await?, 0);
+        if deliveries == 2 {
+            assert_eq!(other.acknowledge(&[(0, 0, &[RELEASE])]).await?, 0);
+        }
     }
 
     assert_eq!(a.acquire().await?, [(0, 2, 1)]);

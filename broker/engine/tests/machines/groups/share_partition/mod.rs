@@ -271,6 +271,25 @@ fn record_that_crashes_its_workers_reaches_the_limit_alone() {
 }
 
 #[test]
+fn only_a_record_that_was_under_way_at_a_crash_is_delivered_with_fewer_others() {
+    let mut queue = Queue::new(with_letters(), 8);
+    queue.log.truncate(1);
+    assert_eq!(queue.fetch('a', exactly(6)), [(0..6, 1)]);
+    assert_eq!(queue.fetch('b', exactly(2)), [(6..8, 1)]);
+    queue.partition.release_member(&'b');
+
+    for deliveries in 2..=5 {
+        queue.acknowledge('a', &[(0..6, Release)]);
+        assert_eq!(queue.fetch('a', exactly(6)), [(0..6, deliveries)]);
+    }
+    for deliveries in 2..=4 {
+        assert_eq!(queue.fetch('b', exactly(2)), [(6..8, deliveries)]);
+        queue.acknowledge('b', &[(6..8, Release)]);
+    }
+    assert_eq!(queue.fetch('b', exactly(2)), [(6..7, 5)]);
+}
+
+#[test]
 fn member_that_fetches_ahead_holds_a_last_delivery_alone() {
     let mut queue = Queue::new(ShareConfig::default(), 10);
     let state = ShareState {

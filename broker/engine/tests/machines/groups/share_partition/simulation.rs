@@ -68,6 +68,8 @@ struct Load {
     partition: SharePartition<u64>,
     /// The worker and the deadline, by offset.
     locks: BTreeMap<u64, (u64, Time)>,
+    /// The offsets whose locks have ended without an acknowledgement.
+    interrupted: BTreeSet<u64>,
     /// Each worker's unacknowledged offsets, also after their locks have ended.
     work: Vec<(u64, Range<u64>)>,
     waiting: Vec<(Revision, u64, AcknowledgeKind)>,
@@ -191,7 +193,11 @@ impl World {
                 let worker = self.random.below(WORKERS);
                 if let Some(load) = &mut self.leaders[leader].load {
                     load.partition.release_member(&worker);
-                    load.locks.retain(|_, (holder, _)| *holder != worker);
+                    load.interrupted.extend(
+                        load.locks
+                            .extract_if(.., |_, (holder, _)| *holder == worker)
+                            .map(|(offset, _)| offset),
+                    );
                 }
             }
             40..48 => {
@@ -280,7 +286,8 @@ impl World {
         self.rig.now.time = self.rig.now.time + duration;
         for load in self.leaders.iter_mut().filter_map(|leader| leader.load.as_mut()) {
             load.partition.expire(self.rig.now.time);
-            load.locks.retain(|_, (_, until)| *until > self.rig.now.time);
+            let expired = load.locks.extract_if(.., |_, (_, until)| *until <= self.rig.now.time);
+            load.interrupted.extend(expired.map(|(offset, _)| offset));
         }
     }
 
@@ -314,8 +321,11 @@ impl World {
         );
         for range in acquired {
             let (attempt, limit) = (range.deliveries - range.lost, self.config.delivery_limit);
-            let is_alone =
-                if member.is_native { range.lost + 1 == limit } else { attempt == limit && limit > 2 };
+            let is_alone = if member.is_native {
+                range.lost + 1 == limit
+            } else {
+                attempt == limit && limit > 2 && load.interrupted.contains(&range.first.0)
+            };
             assert!(attempt <= limit && range.lost < limit && (!is_alone || count == 1));
             let is_last = is_alone || attempt == limit;
             load.work.push((worker, range.first.0..range.end.0));
@@ -458,6 +468,7 @@ impl World {
                     token,
                     partition,
                     locks: BTreeMap::new(),
+                    interrupted: BTreeSet::new(),
                     work: Vec::new(),
                     waiting: Vec::new(),
                 });
