@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quire_client::{
-    Attempt, Backoff, Client, ClientConfig, Compression, ConsumeError, ConsumedRecord, DeadLetter, ErrorCode,
-    GroupConsumerBuilder, HandlerError, NewTopic, Offset, PoolError, PoolStats, Record, WorkerPool,
+    Attempt, Backoff, Client, ClientConfig, Compression, ConsumeError, ConsumedRecord, DeadLetter,
+    GroupConsumerBuilder, HandlerError, NewTopic, Offset, PoolStats, Record, WorkerPool,
 };
 use quire_protocol::rng::{Random, SplitMix64};
 use quire_test_support::wait_within;

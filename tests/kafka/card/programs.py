@@ -156,7 +156,7 @@ PROGRAMS = [
     Program(
         "share-poison",
         "`KafkaShareConsumer` of Kafka 4.4.0",
-        "crashes on a record until it has a dead letter, and accepts its neighbours; `quire replay --to-origin` sends it back",
+        "crashes on a record until it has a dead letter, and accepts its neighbours; `quire group retry` sends it back",
         workers.install,
         faults.crash_and_replay,
     ),

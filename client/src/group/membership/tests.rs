@@ -29,6 +29,7 @@ pub(in crate::group) fn heartbeat_response(member_epoch: i32, assignment: Option
         topic: "flights".into(),
     };
     Input::Response(Ok(GroupHeartbeatResponse {
+        retry_topic: String::new(),
         member_epoch,
         heartbeat_interval_ms: 1000,
         has_assignment: assignment.is_some(),
