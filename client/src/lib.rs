@@ -206,8 +206,6 @@ pub mod quota {
     pub use crate::admin::{AppliedQuota, AppliedQuotas, QuotaEntry, QuotaMeter, QuotaUsage};
 }
 
-#[doc(hidden)]
-pub use admin::SentLettersMember;
 pub use admin::{
     Acl, AclCheck, AclOperation, Admin, Authority, Broker, BrokerDetails, BrokerLoad, BrokerState,
     BrokerStatus, ClusterDescription, ClusterReport, ClusterStatus, ElectionCandidate, ElectionPlan,

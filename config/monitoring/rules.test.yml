@@ -432,7 +432,7 @@ tests:
               runbook: docs/monitoring.md#quiresharegroupgivingup
       - {alertname: QuireShareGroupGivingUp, eval_time: 80m}
 
-  # The letters are sent back after 20 minutes. No group has the name "walking".
+  # The letters are retried after 20 minutes. No group has the name "walking".
   - interval: 1m
     input_series:
       - series: 'quire_dead_letters_outstanding{job="quire",instance="one",topic="dlq.mailers"}'
@@ -450,11 +450,11 @@ tests:
         exp_alerts:
           - exp_labels: {job: quire, severity: warning, topic: billing.dead}
             exp_annotations:
-              summary: Topic billing.dead has dead letters that were not sent back.
+              summary: Topic billing.dead has dead letters that wait for quire group retry.
               runbook: docs/monitoring.md#quiredeadlettersoutstanding
           - exp_labels: {job: quire, severity: warning, topic: dlq.mailers}
             exp_annotations:
-              summary: Topic dlq.mailers has dead letters that were not sent back.
+              summary: Topic dlq.mailers has dead letters that wait for quire group retry.
               runbook: docs/monitoring.md#quiredeadlettersoutstanding
       - {alertname: QuireDeadLettersOutstanding, eval_time: 25m}
 

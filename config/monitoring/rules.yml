@@ -291,7 +291,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "Topic {{ $labels.topic }} has dead letters that were not sent back."
+          summary: "Topic {{ $labels.topic }} has dead letters that wait for quire group retry."
           runbook: docs/monitoring.md#quiredeadlettersoutstanding
 
       - alert: QuireTransactionHanging

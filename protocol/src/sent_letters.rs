@@ -1,11 +1,12 @@
-//! Which dead letters were sent back to their origins. The other letters are *outstanding*.
+//! Which dead letters are *finished*: retried, sent to their origins, given up, or appended again. The other letters are *outstanding*.
 //!
-//! The consumer group `TOPIC@sent` stores this for the dead-letter topic `TOPIC`. Its committed offset is the first outstanding
-//! letter, and the commit's metadata lists the ranges of later letters that were sent:
+//! The consumer group `TOPIC@sent` stores this for the dead-letter topic `TOPIC`. All letters before its committed offset are finished.
+//! The commit's metadata counts the *gaps*: later offsets without a letter, such as a transaction's marker. Release 0.2.0 also
+//! listed ranges of later letters that it had sent, which stay in the metadata until the committed offset passes them:
 //!
 //! ```text
 //! offset    0 1 2 3 4 5 6 7 8 9      committed offset: 2
-//! sent      x x . x x x . . x .      metadata: "sent 1+3 2+1", where each range is GAP+LENGTH
+//! finished  x x . x x x . . x -      metadata: "sent 1+3 2+1 gaps=1", where each range is DISTANCE+LENGTH
 //! ```
 
 use std::fmt::Write;
@@ -13,11 +14,12 @@ use std::ops::Range;
 
 use crate::{Offset, limits};
 
-/// The end of a worker pool's default dead-letter topic, after the name of its group.
+/// The end of the default dead-letter topic of a worker pool of 0.2.0, after the name of its group.
 pub const POOL_TOPIC_SUFFIX: &str = ".dead";
 /// No topic's name has an `@`, so a group that is named after its topic does not get this suffix by accident.
 const GROUP_SUFFIX: &str = "@sent";
 const METADATA_PREFIX: &str = "sent";
+const GAPS_PREFIX: &str = " gaps=";
 
 const _: () = assert!(limits::TOPIC_NAME_BYTES_MAX + GROUP_SUFFIX.len() <= limits::GROUP_ID_BYTES_MAX);
 
@@ -26,9 +28,11 @@ const _: () = assert!(limits::TOPIC_NAME_BYTES_MAX + GROUP_SUFFIX.len() <= limit
 pub struct SentLetters {
     /// Sorted and not empty, with a gap between any two.
     ranges: Vec<Range<Offset>>,
+    /// At least this many offsets outside the ranges have no letter.
+    gaps: u64,
 }
 
-/// Returns the group that stores which letters of this topic were sent back.
+/// Returns the group that stores which letters of this topic are finished. A run has this name as its transactional id too.
 pub fn group_of(topic: &str) -> String {
     format!("{topic}{GROUP_SUFFIX}")
 }
@@ -38,7 +42,7 @@ pub fn topic_of(group: &str) -> Option<&str> {
     group.strip_suffix(GROUP_SUFFIX)
 }
 
-/// Returns a worker pool's default dead-letter topic: `GROUP.dead`, with `_` for each character that a topic's name cannot have.
+/// Returns a pool's default dead-letter topic in 0.2.0: `GROUP.dead`, with `_` for each character that a topic's name cannot have.
 pub fn pool_topic(group: &str) -> String {
     let allowed = |c: char| if c.is_ascii_alphanumeric() || ".-".contains(c) { c } else { '_' };
     let stem = group.chars().map(allowed).take(limits::TOPIC_NAME_BYTES_MAX - POOL_TOPIC_SUFFIX.len());
@@ -48,13 +52,17 @@ pub fn pool_topic(group: &str) -> String {
 impl SentLetters {
     /// Decodes a commit. Other metadata, such as the empty text of a reset, leaves all letters from `committed` on outstanding.
     pub fn from_commit(committed: Offset, metadata: &str) -> SentLetters {
+        let (ranges, gaps) = metadata.split_once(GAPS_PREFIX).unwrap_or((metadata, "0"));
         let mut sent = SentLetters::default();
         sent.insert(Offset::ZERO..committed);
-        decode_ranges(committed, metadata).into_iter().flatten().for_each(|range| sent.insert(range));
+        if let Some(ranges) = decode_ranges(committed, ranges) {
+            ranges.into_iter().for_each(|range| sent.insert(range));
+            sent.gaps = gaps.parse().unwrap_or(0);
+        }
         sent
     }
 
-    /// Returns the offset to commit: that of the first outstanding letter.
+    /// Returns the offset to commit. No letter before it is outstanding.
     pub fn next_offset(&self) -> Offset {
         self.ranges
             .first()
@@ -70,34 +78,64 @@ impl SentLetters {
             let _ = write!(text, " {}+{}", range.start.since(previous_end), range.end.since(range.start));
             previous_end = range.end;
         }
+
+        // The ranges can fill a commit. Without its gaps, a count is only too high.
+        let gaps = format!("{GAPS_PREFIX}{}", self.gaps);
+        if self.gaps > 0 && text.len() + gaps.len() <= limits::COMMIT_METADATA_BYTES_MAX {
+            text += &gaps;
+        }
         text
     }
 
-    /// Returns whether the metadata still fits into a commit after any `count` insertions of ranges that end at or before `end`.
-    pub fn has_room_for(&self, count: usize, end: Offset) -> bool {
-        let digits = |number: u64| number.checked_ilog10().unwrap_or(0) as usize + 1;
-        let mut bytes = METADATA_PREFIX.len() + count * 2 * (digits(end.0) + 1);
-        let mut previous_end = self.next_offset();
-        for range in self.ranges.iter().filter(|range| range.start > Offset::ZERO) {
-            bytes += digits(range.start.since(previous_end)) + digits(range.end.since(range.start)) + 2;
-            previous_end = range.end;
-        }
-        bytes <= limits::COMMIT_METADATA_BYTES_MAX
-    }
-
-    /// Returns the offset after the last letter that was sent.
+    /// Returns the offset after the last finished letter.
     pub fn end(&self) -> Offset {
         self.ranges.last().map_or(Offset::ZERO, |last| last.end)
     }
 
-    /// Returns whether the letter at this offset was sent.
+    /// Returns whether the letter at this offset is finished.
     pub fn contains(&self, offset: Offset) -> bool {
         let index = self.ranges.partition_point(|range| range.end <= offset);
         self.ranges.get(index).is_some_and(|range| range.contains(&offset))
     }
 
-    /// Marks these offsets as sent.
-    pub fn insert(&mut self, offsets: Range<Offset>) {
+    /// Finishes all offsets before `end`. This many of them had outstanding letters, so the others were gaps.
+    pub fn finish_before(&mut self, end: Offset, letters: u64) {
+        let passed_gaps = self.unfinished(Offset::ZERO..end).saturating_sub(letters);
+        self.gaps = self.gaps.saturating_sub(passed_gaps);
+        self.insert(Offset::ZERO..end);
+    }
+
+    /// Counts the marker of a transaction that appends to the partition.
+    pub fn add_marker(&mut self) {
+        self.gaps = self.gaps.saturating_add(1);
+    }
+
+    /// Sets the gaps, so that a log that ends here has this many outstanding letters.
+    pub fn set_outstanding(&mut self, end: Offset, letters: u64) {
+        self.gaps = self.unfinished(Offset::ZERO..end).saturating_sub(letters);
+    }
+
+    /// Adds the finished offsets of `other`. The gaps are those of the later commit.
+    pub fn merge(&mut self, other: &SentLetters) {
+        if other.next_offset() > self.next_offset() {
+            self.gaps = other.gaps;
+        }
+        other.ranges.iter().for_each(|range| self.insert(range.clone()));
+    }
+
+    /// Counts the outstanding letters of a whole log. The count is too high if the log has gaps that no run has counted yet.
+    pub fn outstanding(&self, log: Range<Offset>) -> u64 {
+        let gaps = self.gaps.saturating_sub(self.unfinished(Offset::ZERO..log.start));
+        self.unfinished(log).saturating_sub(gaps)
+    }
+
+    /// Counts the offsets that are not finished, with the gaps among them.
+    pub fn unfinished(&self, offsets: Range<Offset>) -> u64 {
+        let within = |range: &Range<Offset>| range.end.min(offsets.end).since(range.start.max(offsets.start));
+        offsets.end.since(offsets.start) - self.ranges.iter().map(within).sum::<u64>()
+    }
+
+    fn insert(&mut self, offsets: Range<Offset>) {
         if offsets.is_empty() {
             return;
         }
@@ -106,17 +144,6 @@ impl SentLetters {
         let touched = self.ranges[first..end].iter();
         let merged = touched.fold(offsets, |all, range| all.start.min(range.start)..all.end.max(range.end));
         self.ranges.splice(first..end, [merged]);
-    }
-
-    /// Marks the offsets of `other` as sent.
-    pub fn merge(&mut self, other: &SentLetters) {
-        other.ranges.iter().for_each(|range| self.insert(range.clone()));
-    }
-
-    /// Counts the outstanding offsets of a log.
-    pub fn outstanding(&self, log: Range<Offset>) -> u64 {
-        let in_log = |range: &Range<Offset>| range.end.min(log.end).since(range.start.max(log.start));
-        log.end.since(log.start) - self.ranges.iter().map(in_log).sum::<u64>()
     }
 }
 
@@ -163,17 +190,32 @@ mod tests {
     }
 
     #[test]
-    fn insertions_that_have_room_fit_into_a_commit() {
-        for step in [2, 1000, 1 << 40] {
-            let mut sent = SentLetters::default();
-            let mut offset = step;
-            while sent.has_room_for(1, Offset(offset + step / 2)) {
-                sent.insert(Offset(offset)..Offset(offset + step / 2));
-                offset += step;
-            }
-            let bytes_max = limits::COMMIT_METADATA_BYTES_MAX;
-            assert!((bytes_max - 40..=bytes_max).contains(&sent.metadata().len()), "{step}");
-        }
+    fn markers_are_no_outstanding_letters() {
+        // A run finishes the second of two letters, and appends the first again.
+        let mut sent = SentLetters::default();
+        sent.finish_before(Offset(2), 2);
+        sent.add_marker();
+        assert_eq!(sent.metadata(), "sent gaps=1");
+        assert_eq!(SentLetters::from_commit(Offset(2), "sent gaps=1"), sent);
+        assert_eq!([0, 2].map(|start| sent.outstanding(Offset(start)..Offset(4))), [1, 1]);
+
+        // A letter arrives after the marker.
+        sent.finish_before(Offset(3), 1);
+        assert_eq!([4, 5].map(|end| sent.outstanding(Offset(0)..Offset(end))), [0, 1]);
+        assert_eq!(sent.outstanding(Offset(4)..Offset(5)), 1, "a trim has deleted the marker");
+        sent.finish_before(Offset(5), 1);
+        assert_eq!(sent.metadata(), "sent");
+    }
+
+    #[test]
+    fn ranges_that_fill_a_commit_are_kept_without_the_gaps() {
+        let full = format!("sent{}", " 1+1".repeat((limits::COMMIT_METADATA_BYTES_MAX - 4) / 4));
+        let mut sent = SentLetters::from_commit(Offset(0), &full);
+        sent.add_marker();
+        assert_eq!(sent.metadata(), full);
+        sent.finish_before(Offset(7), 4);
+        assert_eq!(sent.next_offset(), Offset(8));
+        assert!(sent.metadata().ends_with(" 1+1 gaps=1"));
     }
 
     #[test]

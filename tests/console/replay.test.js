@@ -1,4 +1,4 @@
-// The page Replay: playing in the browser, into a topic, and back to the origin.
+// The page Replay: playing in the browser, into a topic, and the retry of dead letters.
 import assert from "node:assert/strict";
 import { test } from "node:test";
 
@@ -93,7 +93,7 @@ test("a read-only console plays each record once, across steps, a shared address
   await inspect(page, "replay-bad-time");
 });
 
-test("a stopped copy names the command that completes it, and dead letters return to their origin", async (t) => {
+test("a stopped copy names the command that completes it, and dead letters return to their group", async (t) => {
   const cluster = await Cluster.start(t);
   const values = async (/** @type {string} */ topic) =>
     (await cluster.json("replay", topic, "--flat-out")).map(({ value }) => value).sort();
@@ -109,7 +109,7 @@ test("a stopped copy names the command that completes it, and dead letters retur
     await page.locator("dialog[open]").getByText(text).waitFor();
     await page.keyboard.press("Escape");
   }
-  assert.equal(await page.getByText("Send dead letters").count(), 0);
+  assert.equal(await page.getByText("Retry dead letters").count(), 0);
   await copy.getByLabel("Destination").fill("copy");
   await copy.getByLabel("Speed").selectOption("1");
   await copy.getByRole("button").click();
@@ -154,23 +154,22 @@ test("a stopped copy names the command that completes it, and dead letters retur
   await fill(cluster, "billing.dead", [letter("orders", "again"), letter(HOSTILE, "lost"), { value: "no letter" }]);
   await page.goto(`/replay?topic=billing.dead&from=${new Date(Date.now() - 60_000).toISOString()}&speed=3600`);
   await page.getByText("End of the log").waitFor();
-  await page.getByRole("button", { name: "Send back" }).waitFor();
+  await page.getByRole("button", { name: "Retry billing" }).waitFor();
   await inspect(page, "replay-dead-letters");
-  await page.getByRole("button", { name: "Send back" }).click();
-  await page.getByText("1 dead letter would be sent back, 1 failed.").waitFor();
-  await inspect(page, "replay-to-origin");
+  await page.getByRole("button", { name: "Retry billing" }).click();
+  await page.getByText("1 dead letter would be retried, 1 failed.").waitFor();
+  await inspect(page, "replay-retry");
   const command = await shownCommand(page);
-  const returned = async () => (await values("orders")).filter((value) => value === "again").length;
-  assert.equal(await returned(), 0);
+  await assert.rejects(values("dlq.billing.retries"), /no topic/);
   await confirm(page);
-  await page.getByText("1 dead letter sent back, 1 failed.").waitFor();
-  await page.getByText("skipped 1 record without valid dead-letter headers").waitFor();
-  assert.equal(await returned(), 1);
-  await assert.rejects(cluster.shell(command), /0 dead letters sent back, 1 failed/);
-  assert.equal(await returned(), 1);
+  await page.getByText("1 dead letter retried, 1 failed.").waitFor();
+  assert.deepEqual(await values("dlq.billing.retries"), ["again"]);
+  await assert.rejects(cluster.shell(command), /0 dead letters retried, 1 failed/);
+  assert.deepEqual(await values("dlq.billing.retries"), ["again"]);
+  assert.ok(!(await values("orders")).includes("again"));
 });
 
-test("outstanding letters of any age are counted, linked and sent back once", async (t) => {
+test("outstanding letters of any age are counted, linked and retried once", async (t) => {
   const cluster = await Cluster.start(t);
   await cluster.quire("topic", "create", "orders", "--partitions", "1");
   await cluster.quire("group", "reset", "billing", "--topic", "orders", "--to", "end");
@@ -183,26 +182,29 @@ test("outstanding letters of any age are counted, linked and sent back once", as
   await page.goto("/group?name=billing");
   await page.getByText("billing.dead has 7 outstanding dead letters").waitFor();
   await inspect(page, "group-dead-letters");
-  await page.getByRole("link", { name: "Send back" }).click();
-  await page.getByRole("button", { name: "Send back" }).waitFor();
+  await page.getByRole("button", { name: "Retry dead letters" }).click();
+  await page.getByText("7 dead letters would be retried.").waitFor();
+  await page.keyboard.press("Escape");
+  await page.getByRole("link", { name: "Retry", exact: true }).click();
+  await page.getByRole("button", { name: "Retry billing" }).waitFor();
 
-  await cluster.quire("replay", "billing.dead", "--to-origin", "--key", "k3");
+  await cluster.quire("group", "retry", "billing", "--key", "k3");
   await page.goto("/");
   await page.getByText("6 dead letters are outstanding").waitFor();
   assert.equal(await page.getByText("@sent").count(), 0);
   await inspect(page, "now-dead-letters");
   await page.getByRole("link", { name: "Dead letters of billing.dead" }).click();
-  await page.getByRole("button", { name: "Send back" }).waitFor();
-  await inspect(page, "send-back");
-  await page.getByRole("button", { name: "Send back" }).click();
-  await page.getByText("6 dead letters would be sent back.").waitFor();
+  await page.getByRole("button", { name: "Retry billing" }).waitFor();
+  await inspect(page, "retry");
+  await page.getByRole("button", { name: "Retry billing" }).click();
+  await page.getByText("6 dead letters would be retried.").waitFor();
   // The preview has not shown this letter, so it stays outstanding.
   await cluster.shell("quire produce billing.dead --input ndjson", JSON.stringify(letter(7)));
   await confirm(page);
-  await page.getByText("6 dead letters sent back.").waitFor();
-  const values = (await cluster.json("consume", "orders", "--no-follow")).map(({ value }) => value);
+  await page.getByText("6 dead letters retried.").waitFor();
+  const values = (await cluster.json("consume", "orders", "--group", "billing", "--no-follow")).map(({ value }) => value);
   assert.deepEqual(values.sort(), ["v0", "v1", "v2", "v3", "v4", "v5", "v6"]);
-  await page.goto("/replay/send-back?topic=billing.dead");
+  await page.goto("/replay/retry?topic=billing.dead");
   await page.getByText("billing.dead has 1 outstanding dead letter.").waitFor();
 });
 

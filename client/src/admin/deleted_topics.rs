@@ -59,7 +59,7 @@ pub struct UndeletedTopic {
     pub end_offsets: BTreeMap<PartitionIndex, Offset>,
 }
 
-/// The copies that a purge has left.
+/// The copies that a purge has left, and those that it has erased.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct PurgeRemains {
@@ -70,6 +70,8 @@ pub struct PurgeRemains {
     /// The Quire clusters that have mirrored the topic, by id, each with the user and the address of its requests. That text is empty
     /// for users who are not administrators.
     pub standbys: BTreeMap<String, String>,
+    /// The dead-letter and retry topics that were erased too, because they had records of the topic.
+    pub letter_topics: Vec<String>,
 }
 
 impl Admin {
@@ -172,7 +174,9 @@ impl Admin {
         let (answer, _) =
             ask!(self, "purge topic", PurgeTopic, control::DeleteTopicRequest { name: name.to_owned() });
         self.client.metadata().forget(name);
+        answer.letter_topics.iter().for_each(|letters| self.client.metadata().forget(letters));
         Ok(PurgeRemains {
+            letter_topics: answer.letter_topics,
             absent_brokers: answer.absent_brokers.into_iter().map(BrokerId).collect(),
             archive_clusters: answer.is_archive_checked.then_some(answer.archive_clusters),
             standbys: answer.standbys,

@@ -62,7 +62,6 @@ pub use reports::{
     BrokerDetails, BrokerLoad, FeatureLevel, Finding, InSyncCheck, KafkaAddress, RebalancePlan, Severity,
 };
 pub use running_groups::{GroupChange, GroupPause, LastReset, LiveReset, PendingGroupChange, PreviousOffset};
-pub use sent_letters::SentLettersMember;
 pub use share_groups::{HeldRecord, ShareGroupReport, ShareProgress};
 
 pub use transactions::{

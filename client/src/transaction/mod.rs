@@ -12,6 +12,7 @@
 //! Every end raises the producer's epoch, so a delayed request of one transaction has no effect on the next.
 
 mod error;
+mod given_offsets;
 mod pace;
 mod session;
 mod stop;

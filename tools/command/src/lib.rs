@@ -2,7 +2,7 @@
 //! terminal [`output`], and a [`failure`] with its exit code. This crate defines no command.
 //!
 //! It also holds the explanations and plans that the command line and the console share: [`cluster`], [`topic`], [`group`],
-//! [`record`], [`schema`], [`replay`], [`mirror`], [`transaction`] and [`audit`]. [`needs`] says who still needs the records
+//! [`record`], [`schema`], [`replay`], [`letters`], [`mirror`], [`transaction`] and [`audit`]. [`needs`] says who still needs the records
 //! that a change would delete or skip.
 #![forbid(unsafe_code)]
 
@@ -19,6 +19,7 @@ pub mod flags;
 pub mod group;
 pub mod input_kind;
 pub mod interface;
+pub mod letters;
 pub mod local;
 pub mod mirror;
 pub mod needs;

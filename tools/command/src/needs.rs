@@ -11,10 +11,12 @@ use quire_client::{
     Admin, ErrorCode, GroupProgress, GroupReport, Offset, PartitionIndex, RecordAges, TopicDescription,
 };
 use quire_protocol::CollectBTree;
+use quire_protocol::dead_letter::ORIGINS_SETTING;
 use quire_protocol::sent_letters::{self, SentLetters};
+use quire_protocol::topic_config::values::items;
 
 use crate::group::explain::Snapshot;
-use crate::group::outstanding::{self, is_dead_letter_topic};
+use crate::group::outstanding::{self, is_dead_letter_topic, retry_group};
 use crate::group::{blocking, share_starts};
 use crate::output::{counted, one_line};
 use crate::topic::partitions::is_count_known;
@@ -121,6 +123,47 @@ pub async fn find(admin: &Admin, removal: Removal<'_>, records: &[Records]) -> N
     needs
 }
 
+/// Like [`find`] for a purge, which also erases the dead letters and the retries of these topics. A deleted topic can be named by its id.
+pub async fn find_for_purge(admin: &Admin, topics: &[String]) -> Needs {
+    let lookup = tokio::time::timeout(LOOKUP_TIME_MAX, find_erased_copies(admin, topics)).await;
+    let copies = lookup.map_or(Err("a broker does not respond".to_owned()), |found| {
+        found.map_err(|error| error.to_string())
+    });
+
+    let names = topics.iter().chain(copies.iter().flatten()).collect_set();
+    let records = Vec::from_iter(names.into_iter().map(|topic| Records::all(topic)));
+    let mut needs = find(admin, Removal::Deletion, &records).await;
+    match copies {
+        Ok(copies) => needs.notes.extend(copies.iter().map(|topic| {
+            format!("the purge also erases {topic}, which has dead letters or retries of these records")
+        })),
+        Err(why) => needs.add_unchecked(why),
+    }
+    needs
+}
+
+/// Returns the topics that have only copies of the purged topics. If a topic has other copies too, the brokers refuse the purge.
+async fn find_erased_copies(admin: &Admin, purged: &[String]) -> Result<Vec<String>, quire_client::Error> {
+    let (live, deleted) = (admin.describe_all_topics().await?, admin.list_deleted_topics().await?.topics);
+    let mut gone = purged.iter().map(String::as_str).collect_set();
+    // The letters of a name also belong to the other topics of that name, which a purge by id leaves.
+    let is_last = |name: &str| {
+        live.iter().all(|it| it.name != name) && deleted.iter().filter(|it| it.name == name).count() == 1
+    };
+    let by_id = deleted.iter().filter(|topic| purged.contains(&topic.id.to_string()) && is_last(&topic.name));
+    gone.extend(by_id.map(|topic| topic.name.as_str()));
+
+    let copies =
+        Vec::from_iter(live.iter().filter(|topic| origins_of(topic).any(|origin| gone.contains(origin))));
+    gone.extend(copies.iter().map(|topic| topic.name.as_str()));
+    let erased = copies.into_iter().filter(|topic| origins_of(topic).all(|origin| gone.contains(origin)));
+    Ok(erased.map(|topic| topic.name.clone()).collect())
+}
+
+fn origins_of(topic: &TopicDescription) -> impl Iterator<Item = &str> {
+    items(topic.config.get(ORIGINS_SETTING).map_or("", String::as_str))
+}
+
 async fn look_up(admin: &Admin, removal: Removal<'_>, records: &[Records], needs: &mut Needs) {
     let (records, topics) = describe_topics(admin, removal, records, needs).await;
     if topics.is_empty() {
@@ -138,7 +181,7 @@ async fn look_up(admin: &Admin, removal: Removal<'_>, records: &[Records], needs
     }
 
     for (records, topic) in records.iter().zip(&topics) {
-        // A reset of the group `TOPIC@sent` marks letters as sent. Without its offsets, they are all outstanding again.
+        // A reset of the group `TOPIC@sent` finishes letters. Without its offsets, they are all outstanding again.
         let loses_letters = match removal {
             Removal::OffsetDeletion(_) => false,
             _ if names.contains(&sent_letters::group_of(&topic.name)) => true,
@@ -146,6 +189,9 @@ async fn look_up(admin: &Admin, removal: Removal<'_>, records: &[Records], needs
         };
         if loses_letters {
             check_letters(admin, records, topic, needs).await;
+        }
+        if is_deleted {
+            needs.warnings.extend(describe_unstarted_retries(&readers, topic));
         }
     }
 
@@ -274,6 +320,21 @@ fn describe_unread(removal: Removal<'_>, reader: &Snapshot, records: &Records) -
     }
 }
 
+/// A group has no position in its retry topic until a member has read there. All retries wait for it then.
+fn describe_unstarted_retries(readers: &[Snapshot], topic: &TopicDescription) -> Option<String> {
+    let group = retry_group(topic)?;
+    let mut progress =
+        readers.iter().filter(|it| it.group.summary.name.trim() == group).flat_map(|it| &it.progress);
+    let has_started = progress.any(|progress| progress.id.topic == topic.id);
+    (!has_started).then(|| {
+        format!(
+            "group {} would lose retries in {}, which it has not started to read",
+            one_line(group),
+            topic.name
+        )
+    })
+}
+
 /// Counts the outstanding letters among the records of a dead-letter topic.
 async fn check_letters(admin: &Admin, records: &Records, topic: &TopicDescription, needs: &mut Needs) {
     let sent = match admin.sent_letters(topic).await {
@@ -282,34 +343,39 @@ async fn check_letters(admin: &Admin, records: &Records, topic: &TopicDescriptio
     };
     let none = SentLetters::default();
     let counts = topic.partitions.iter().map(|log| {
-        let selected = records.part_of(log.partition, log.log_start..log.high_watermark);
-        sent.get(&log.partition).unwrap_or(&none).outstanding(selected)
+        let (offsets, sent) = (log.log_start..log.high_watermark, sent.get(&log.partition).unwrap_or(&none));
+        let (all, in_log) = (sent.outstanding(offsets.clone()), sent.unfinished(offsets.clone()));
+        let selected = sent.unfinished(records.part_of(log.partition, offsets));
+        // Only the number of the gaps is stored, so they may be inside or outside a part of the log.
+        (selected.saturating_sub(in_log - all), selected.min(all))
     });
 
-    let outstanding: u64 = counts.sum();
-    if outstanding > 0 {
-        let letters = counted(outstanding, "outstanding dead letter");
-        needs.warnings.push(format!("{letters} of {} would never be sent back", one_line(&topic.name)));
+    let (at_least, at_most) = counts.fold((0, 0), |sum, count| (sum.0 + count.0, sum.1 + count.1));
+    if at_most > 0 {
+        let (bound, letters) =
+            (if at_least < at_most { "up to " } else { "" }, counted(at_most, "outstanding dead letter"));
+        needs.warnings.push(format!("{bound}{letters} of {} would never be retried", one_line(&topic.name)));
     } else if !is_count_known(topic) {
         needs.add_unchecked(format!("a partition of {} is unavailable", topic.name));
     }
 }
 
-/// A letter needs its origin's topic to be sent back. A letter without a copy also needs its original record.
-async fn describe_letters_of(admin: &Admin, removal: Removal<'_>, reader: &mut Snapshot) -> Option<String> {
-    let needed = match removal {
-        Removal::Deletion => "the topic",
-        _ if has_copies(admin, reader).await => return None,
-        _ => "their original records",
+/// A letter without a copy needs its original record. Other letters need their origin's topic, unless they go to a retry topic.
+async fn describe_letters_of(admin: &Admin, removal: Removal<'_>, reader: &mut Snapshot) -> Vec<String> {
+    let effect = match (removal, has_copies(admin, reader).await) {
+        (Removal::Deletion, true) => "they cannot return to a deleted topic",
+        (_, true) => return Vec::new(),
+        (_, false) => "they cannot be retried without their original records",
     };
     outstanding::check(admin, reader).await;
 
-    let letters = reader.outstanding_letters.as_ref()?;
-    let count = letters.count.as_ref().map_or("may have outstanding dead letters".to_owned(), |count| {
-        format!("has {}", counted(*count, "outstanding dead letter"))
-    });
-    let (group, topic) = (one_line(&reader.group.summary.name), one_line(&letters.topic));
-    Some(format!("group {group} {count} in {topic}, and letters cannot be sent back without {needed}"))
+    let group = one_line(&reader.group.summary.name);
+    Vec::from_iter(reader.outstanding_letters.iter().map(|letters| {
+        let count = letters.count.as_ref().map_or("may have outstanding dead letters".to_owned(), |count| {
+            format!("has {}", counted(*count, "outstanding dead letter"))
+        });
+        format!("group {group} {count} in {}, and {effect}", one_line(&letters.topic))
+    }))
 }
 
 /// Whether the group's dead letters contain their records. Those of a worker pool always do.

@@ -21,9 +21,9 @@ pub fn record(topic: &str, partition: u32, offset: u64) -> String {
     format!("/topics/{topic}/records/{partition}/{offset}")
 }
 
-/// The page that sends a topic's dead letters back.
-pub fn send_back(topic: &str) -> String {
-    with_query("/replay/send-back", &[("topic", topic)])
+/// The page that retries a topic's dead letters.
+pub fn dead_letters(topic: &str) -> String {
+    with_query("/replay/retry", &[("topic", topic)])
 }
 
 /// A group. Its name is a parameter, because it may be any text, such as `..`.

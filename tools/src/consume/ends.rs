@@ -2,20 +2,21 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quire_client::acl::{Operation, ResourceType};
 use quire_client::{Client, Error, IsolationLevel, Offset, PartitionIndex, Position, TopicDescription};
+use quire_command::group::outstanding::retry_group;
 use quire_command::output::{self, counted};
 use quire_protocol::CollectBTree;
-use quire_protocol::command;
+use quire_protocol::{command, retry};
 use tokio::time::timeout;
 
 use super::{LIST_OFFSETS_TIMEOUT, ReadRange};
 
-/// The end offsets of a topic's non-empty partitions at startup.
+/// The end offsets at startup, of the non-empty partitions of a topic and of its group's retry topic.
 pub(super) struct EndOffsets<'a> {
     client: &'a Client,
     group: &'a str,
-    topic: String,
-    ends: BTreeMap<PartitionIndex, Offset>,
+    ends: BTreeMap<(String, PartitionIndex), Offset>,
 }
 
 impl<'a> EndOffsets<'a> {
@@ -26,11 +27,18 @@ impl<'a> EndOffsets<'a> {
         topic: &TopicDescription,
         isolation: IsolationLevel,
     ) -> Result<EndOffsets<'a>, Error> {
-        let at = topic.partitions.iter().map(|partition| (partition.partition, Position::End));
-        let ends = client.admin().list_offsets_with(&topic.name, at, isolation).await?;
-        let ends = ends.into_iter().filter(|end| end.offset > end.log_start);
-        let ends = ends.map(|end| (end.partition, end.offset)).collect_map();
-        Ok(EndOffsets { client, group, topic: topic.name.clone(), ends })
+        let retries = find_retry_topic(client, group).await?;
+        let mut ends = BTreeMap::new();
+        for (topic, isolation) in
+            retries.iter().map(|it| (it, IsolationLevel::ReadCommitted)).chain([(topic, isolation)])
+        {
+            let at =
+                Vec::from_iter(topic.partitions.iter().map(|partition| (partition.partition, Position::End)));
+            let found = client.admin().list_offsets_with(&topic.name, at, isolation).await?;
+            let found = found.into_iter().filter(|end| end.offset > end.log_start);
+            ends.extend(found.map(|end| ((topic.name.clone(), end.partition), end.offset)));
+        }
+        Ok(EndOffsets { client, group, ends })
     }
 
     /// Returns whether the group has committed every end offset, even in other members' partitions.
@@ -39,10 +47,22 @@ impl<'a> EndOffsets<'a> {
         let Ok(group) = self.client.admin().describe_group(self.group).await else {
             return self.ends.is_empty();
         };
-        let ours = group.offsets.iter().filter(|offset| offset.topic == self.topic);
-        let committed = ours.map(|offset| (offset.id.partition, offset.offset)).collect_map();
+        let committed =
+            group.offsets.into_iter().map(|it| ((it.topic, it.id.partition), it.offset)).collect_map();
         self.ends.iter().all(|(partition, end)| committed.get(partition).is_some_and(|offset| offset >= end))
     }
+}
+
+/// Returns the group's retry topic, if it exists and this member gets it.
+async fn find_retry_topic(client: &Client, group: &str) -> Result<Option<TopicDescription>, Error> {
+    let (admin, name) = (client.admin(), retry::topic_of(group));
+    let topic = match admin.describe_topic_metadata(&name).await {
+        Ok(topic) if retry_group(&topic).is_some() => topic,
+        Err(error) if error.is_retriable() => return Err(error),
+        _ => return Ok(None),
+    };
+    let check = admin.check_acl(client.principal(), Operation::Read, ResourceType::Topic, &name).await?;
+    Ok(check.is_allowed.then_some(topic))
 }
 
 /// The number of partitions in which an open transaction stops a committed reader before the end of its range.

@@ -56,6 +56,7 @@ pub(super) async fn consume(
     let losses = EarlierLosses::fetch(client, group, &args.topic).await;
     let has_lost = Arc::new(AtomicBool::new(false));
     let on_loss = Arc::clone(&has_lost);
+    let (assigned_topic, revoked_topic) = (args.topic.clone(), args.topic.clone());
     let mut builder = client
         .consumer()
         .group(group)
@@ -65,12 +66,15 @@ pub(super) async fn consume(
         .client_name("quire consume")
         // A record counts as processed only once it is written.
         .commit_manually()
-        .on_assigned(|partitions| output::note(&format!("reading {}", format_partitions(partitions))))
+        .reading_retries()
+        .on_assigned(move |partitions| {
+            output::note(&format!("reading {}", format_partitions(partitions, &assigned_topic)))
+        })
         .on_revoked(move |partitions| {
             let lost = partitions.iter().any(|partition| partition.is_lost);
             on_loss.fetch_or(lost, Ordering::Relaxed);
             let verb = if lost { "lost" } else { "gave up" };
-            output::note(&format!("{verb} {}", format_partitions(partitions)));
+            output::note(&format!("{verb} {}", format_partitions(partitions, &revoked_topic)));
         });
     if let Some(timeout) = args.session_timeout {
         builder = builder.session_timeout(timeout);
@@ -142,10 +146,17 @@ fn is_fencing_error(code: Option<ErrorCode>) -> bool {
     )
 }
 
-fn format_partitions(partitions: &[GroupPartition]) -> String {
-    let named: Vec<_> = partitions.iter().map(|partition| partition.id.partition.to_string()).collect();
-    let noun = if named.len() == 1 { "partition" } else { "partitions" };
-    format!("{noun} {}", named.join(", "))
+/// The only other topic that the member reads is its group's retry topic.
+fn format_partitions(partitions: &[GroupPartition], topic: &str) -> String {
+    let (own, retries): (Vec<_>, Vec<_>) =
+        partitions.iter().partition(|partition| *partition.topic == *topic);
+    let named = Vec::from_iter(own.iter().map(|partition| partition.id.partition.to_string())).join(", ");
+    let noun = if own.len() == 1 { "partition" } else { "partitions" };
+    match (own.is_empty(), retries.is_empty()) {
+        (_, true) => format!("{noun} {named}"),
+        (true, false) => "the group's retries".to_owned(),
+        (false, false) => format!("{noun} {named} and the group's retries"),
+    }
 }
 
 /// Tracks the last commit, to decide when the next is due.
@@ -223,6 +234,7 @@ async fn write_group_records(
         match next {
             Ok(record) => {
                 read += 1;
+                let record = record.into_origin(consumer.group());
                 let selected = selection.select(&record).await;
                 if selection.was_registry_unavailable() {
                     return Err(Failure::failed("the schema registry is unavailable")

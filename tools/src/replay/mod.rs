@@ -2,17 +2,17 @@
 //!
 //! ```text
 //! keys ──► ReplayControl ─┐
-//!                      Replay ──records, when they are due──► standard output, Copy or OriginSender (both produce)
+//!                      Replay ──records, when they are due──► standard output, Copy or Run (both produce)
 //!                         └──position──► Status
 //! ```
 
 mod continuation;
 mod dry_run;
 pub mod keyboard;
-mod origin_summary;
 pub mod status;
 #[cfg(test)]
 mod tests;
+mod to_origin;
 
 use std::io::{self, IsTerminal, Write};
 use std::sync::Arc;
@@ -31,6 +31,8 @@ use quire_command::connect;
 use quire_command::failure::{Exit, Failure};
 use quire_command::flags::PartitionRange;
 use quire_command::interface::Interface;
+use quire_command::letters::run::Run;
+use quire_command::letters::topic::LetterTopic;
 use quire_command::offset_list::PositionOrOffsets;
 use quire_command::output::{self, counted};
 use quire_command::record::filter::FilterArgs;
@@ -39,9 +41,7 @@ use quire_command::replay::continuation::{Between, Continuation};
 use quire_command::replay::copied::{CopiedRecords, SearchStart};
 use quire_command::replay::copy::{self, Copy, CopyPartitioner};
 use quire_command::replay::newer_values::{NewerValues, enqueue_unless_outdated};
-use quire_command::replay::progress::SendProgress;
 use quire_command::replay::speed::{parse_speed, speed_factor};
-use quire_command::replay::to_origin::{Action, OriginSender};
 use quire_command::schema::SchemaArgs;
 use quire_command::signals::StopSignals;
 use quire_command::time::{self, parse_duration};
@@ -73,9 +73,9 @@ unless --keep-timestamps is given; quire.replay.timestamp (ms), .topic, .partiti
 come from. If it is stopped or fails, it prints the command that continues. In a compacted or key-indexed topic it leaves out
 the records whose keys have newer values there, unless --overwrite-keys is given.
 
---to-origin sends the outstanding dead letters of a worker pool or share group back to the partition that they came from, as they
-were there, and flat out unless --speed is given. Every group of that topic gets them again. The group TOPIC@sent stores which
-letters were sent, so the next run sends only the others. To send letters a second time, reset that group.
+--to-origin sends the outstanding dead letters of a topic back to the partitions that they came from, with headers quire.retry.*,
+and flat out unless --speed is given. Every group of an origin gets them again; 'quire group retry' concerns only the group that
+failed. The group TOPIC@sent stores which letters are finished. The others stay outstanding, and may get new offsets.
 
 Positions, --format and --json: as in 'quire consume', see there.
 
@@ -84,7 +84,7 @@ Examples:
   quire replay orders --from '2h ago' --max-gap 5s
   quire replay orders --key customer-7 --header region=eu --flat-out --json
   quire replay orders --into orders-test --into-profile staging --speed 10
-  quire replay billing.dead --to-origin --error timeout
+  quire replay dlq.billing --to-origin --error timeout
   quire replay flights --from 2013-06-13 --speed 3600 --dry-run")]
 pub struct ReplayArgs {
     /// The topic to replay
@@ -128,7 +128,7 @@ pub struct ReplayArgs {
     #[arg(long)]
     uncommitted: bool,
     /// Send dead letters back to the topic and partition that they came from
-    #[arg(long, conflicts_with_all = ["into", "into_profile", "format", "parse_json"])]
+    #[arg(long, conflicts_with_all = ["into", "into_profile", "format", "parse_json", "uncommitted"])]
     to_origin: bool,
     /// With --into or --to-origin: let records replace newer values of their keys in compacted and key-indexed topics
     #[arg(long, requires = "destination", conflicts_with_all = ["keep_newer_keys", "format", "parse_json"])]
@@ -160,8 +160,8 @@ pub struct ReplayArgs {
     /// Only say how many records over what time it would be
     #[arg(long)]
     dry_run: bool,
-    /// With --into: copy the records even if more users can read them there
-    #[arg(short, long, requires = "into")]
+    /// With --into: copy the records even if more users can read them there; with --to-origin: even if other groups read the origin
+    #[arg(short, long, requires = "destination")]
     yes: bool,
     /// How a record is written (in 'quire produce', -f is --file)
     #[arg(short, long, value_name = "TEMPLATE", conflicts_with = "json", allow_hyphen_values = true)]
@@ -251,23 +251,33 @@ impl ReplayArgs {
         Ok(newer)
     }
 
+    fn paced(&self, mut replay: ReplayBuilder) -> ReplayBuilder {
+        if let Some(gap) = self.max_gap {
+            replay = replay.max_gap(gap);
+        }
+        if let Some(rate) = self.rate.filter(|_| !self.is_checking_letters()) {
+            replay = replay.rate(rate);
+        }
+        replay.speed(self.speed())
+    }
+
     async fn builder(
         &self,
         client: &Client,
         range: &ReadRange,
         selection: &Arc<RecordSelection>,
-        progress: Option<&SendProgress>,
+        letters: Option<&LetterTopic>,
     ) -> ReplayBuilder {
         let from = consume::resolve_start(client, &self.topic, range).await;
-        let mut replay = client.replay().topic(&self.topic).from(from).speed(self.speed());
+        let mut replay = client.replay().topic(&self.topic).from(from);
         replay = replay.isolation_level(consume::isolation_level(self.uncommitted));
         replay = replay.start_offsets(range.start_offsets.clone()).end_offsets(range.end_offsets.clone());
-        // This only saves reads. With other positions, the filter below skips the sent letters.
-        if let Some(progress) = progress
+        // This only saves reads. With other positions, the filter below skips the finished letters.
+        if let Some(letters) = letters
             && self.from.position() == Some(Position::Beginning)
             && self.until.is_none()
         {
-            let mut starts = progress.start_offsets();
+            let mut starts = letters.start_offsets();
             starts.retain(|partition, _| range.partitions.is_empty() || range.partitions.contains(partition));
             replay = replay.start_offsets(starts);
         }
@@ -277,20 +287,14 @@ impl ReplayArgs {
         if !range.partitions.is_empty() {
             replay = replay.partitions(range.partitions.iter().copied());
         }
-        if let Some(gap) = self.max_gap {
-            replay = replay.max_gap(gap);
-        }
-        if let Some(rate) = self.rate.filter(|_| !self.is_checking_letters()) {
-            replay = replay.rate(rate);
-        }
         if let Some(count) = self.count {
             replay = replay.records_max(count);
         }
         if let Some(error) = &self.error {
             replay = replay.header_containing(DeadLetter::ERROR_HEADER, error);
         }
-        if selection.has_filter() || progress.is_some() {
-            let (selection, is_outstanding) = (Arc::clone(selection), progress.map(SendProgress::filter));
+        if selection.has_filter() || letters.is_some() {
+            let (selection, is_outstanding) = (Arc::clone(selection), letters.map(LetterTopic::filter));
             replay = replay.filter(move |record| {
                 let selection = Arc::clone(&selection);
                 let is_sent = is_outstanding.as_ref().is_some_and(|is_outstanding| !is_outstanding(&record));
@@ -387,26 +391,25 @@ async fn replay(
             question::require_confirmation("Copy the records anyway?", "nothing was copied")?;
         }
     }
-    let producing = match &args.into {
+    let mut producing = match &args.into {
         Some(into) => {
             let copy =
                 Copy::start(other, into).await?.partitioned(client, &args.topic, args.partitioner).await?;
             Some(Sink::Copy(Box::new(copy.keeping_timestamps(args.keep_timestamps)?)))
         }
-        None if args.to_origin => {
-            let progress = SendProgress::read(client, &args.topic).await?;
-            let action = if args.mark_sent { Action::MarkSent } else { Action::Send };
-            let sender = OriginSender::new(client, progress, action, args.dry_run, args.overwrite_keys);
-            Some(Sink::Origin(Box::new(sender.trusting_letters(args.trust_letters))))
-        }
         None => None,
     };
-    let progress = if let Some(Sink::Origin(sender)) = &producing { Some(sender.progress()) } else { None };
-    let builder = args.builder(client, range, selection, progress).await;
+    let letters = if args.to_origin { Some(to_origin::read_topic(client, args).await?) } else { None };
+    let mut builder = args.builder(client, range, selection, letters.as_ref()).await;
     // The end of a replay is fixed now, and the transaction may have ended when the replay gets there.
     let held =
         HeldPartitions::find(client, &args.topic, range, consume::isolation_level(args.uncommitted)).await;
     held.note();
+    if let Some(letters) = letters {
+        let (run, selected) = Box::pin(to_origin::start(client, args, letters, builder)).await?;
+        (producing, builder) = (Some(Sink::Origin(Box::new(run))), selected);
+    }
+    let builder = args.paced(builder);
     if args.dry_run && !args.to_origin {
         let (replay, _) = open(&builder, args, producing.as_ref()).await?;
         let dry_run = dry_run::run(client, args, range, &builder, replay).await.map_err(explain)?;
@@ -432,13 +435,6 @@ async fn replay(
     };
     let mut run = ReplayRun::start(args, selection, &replay, bounds, producing, held, copied)?;
     run.newer_values = newer_values;
-    if let Sink::Origin(sender) = &mut run.sink
-        && !args.dry_run
-    {
-        // A range that ends at a time leaves out the later records between its offsets.
-        let is_complete = !args.is_filtered() && range.times().until.is_none();
-        sender.progress_mut().begin(if is_complete { replay.ranges() } else { &[] }).await?;
-    }
     let ending = run.play(&mut replay).await;
     let has_read_all = ending == Ok(StopReason::End);
     let outcome = run.end(ending).await;
@@ -509,7 +505,7 @@ async fn open(
 enum Sink {
     Output(RecordWriter),
     Copy(Box<Copy>),
-    Origin(Box<OriginSender>),
+    Origin(Box<Run>),
 }
 
 struct ReplayRun<'a> {
@@ -585,6 +581,12 @@ impl<'a> ReplayRun<'a> {
     async fn play(&mut self, replay: &mut Replay) -> Result<StopReason, Failure> {
         let mut taken = 0u64;
         loop {
+            if let Sink::Origin(run) = &mut self.sink
+                && run.is_due()
+                && !run.advance(self.stop.stop()).await?
+            {
+                return Ok(StopReason::Interrupted);
+            }
             let next = match replay.next().now_or_never() {
                 Some(next) => next,
                 None => {
@@ -610,12 +612,6 @@ impl<'a> ReplayRun<'a> {
                     self.flush()?;
                     self.status.clear();
                     self.skipped.count_or_fail(error)?;
-                    // Unreadable letters stay outstanding, unless the operator gives them up.
-                    if let Sink::Origin(sender) = &mut self.sink
-                        && !self.args.mark_sent
-                    {
-                        sender.progress_mut().mark_incomplete();
-                    }
                 }
             }
             taken += 1;
@@ -648,8 +644,7 @@ impl<'a> ReplayRun<'a> {
         let acknowledgement = async {
             match sink {
                 Sink::Copy(copy) => copy.next_ack().await,
-                Sink::Origin(sender) => sender.next_ack().await,
-                Sink::Output(_) => std::future::pending().await,
+                Sink::Output(_) | Sink::Origin(_) => std::future::pending().await,
             }
         };
         tokio::select! {
@@ -722,11 +717,7 @@ impl<'a> ReplayRun<'a> {
                 enqueued = enqueue_unless_outdated(copy, self.newer_values.as_mut(), record, compression) => enqueued?,
                 () = self.stop.stop() => return Ok(Some(StopReason::Interrupted)),
             },
-            Sink::Origin(sender) => tokio::select! {
-                biased;
-                enqueued = sender.enqueue(&record) => enqueued?,
-                () = self.stop.stop() => return Ok(Some(StopReason::Interrupted)),
-            },
+            Sink::Origin(run) => run.add(record),
         }
         self.first.get_or_insert(timestamp);
         self.last = self.last.max(Some(timestamp));
@@ -766,24 +757,21 @@ impl<'a> ReplayRun<'a> {
                 Ok(exit_code(ending))
             }
             Sink::Copy(_) => self.end_copy(ending, took).await,
-            Sink::Origin(sender) => {
-                let ending = tokio::select! {
-                    finished = sender.finish() => ending.and_then(|ending| Ok(finished.map(|()| ending)?)),
-                    () = self.stop.stop() => ending.and(Ok(StopReason::Interrupted)),
+            Sink::Origin(run) => {
+                let ending = match ending {
+                    Ok(ending @ (StopReason::End | StopReason::Quit)) => {
+                        let advanced = run.advance(self.stop.stop()).await;
+                        advanced.map(|is_done| if is_done { ending } else { StopReason::Interrupted })
+                    }
+                    other => other,
                 };
+                run.end().await;
                 let how = match &ending {
-                    Ok(ending) => describe_stop(*ending, self.args, sender.records(), self.held),
+                    Ok(ending) => describe_stop(*ending, self.args, run.tally().records(), self.held),
                     Err(_) => "stopped by an error",
                 };
-                if ending == Ok(StopReason::End) && self.args.count != Some(sender.records()) {
-                    sender.progress_mut().mark_end();
-                }
-                let stored = sender.progress_mut().store().await;
-                let printed = origin_summary::print(sender, self.args, how);
-                if let (Err(failure), Err(_)) = (&ending, &stored) {
-                    output::print_failure(failure);
-                }
-                let exit = exit_code(stored.and(ending)?);
+                let printed = to_origin::print(run, self.args, how);
+                let exit = exit_code(ending?);
                 printed.map(|outcome| if exit == Exit::Done { outcome } else { exit })
             }
         }

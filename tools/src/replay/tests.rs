@@ -55,6 +55,7 @@ fn invalid_flags_are_usage_errors() {
         "replay t -n 0",
         "replay t --overwrite-keys",
         "replay t --to-origin --into u",
+        "replay t --to-origin --uncommitted",
         "replay t --to-origin --into-profile p",
         "replay t --to-origin --format %s",
     ] {

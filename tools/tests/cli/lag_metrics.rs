@@ -106,10 +106,16 @@ async fn outstanding_letters_are_counted_and_are_no_groups_lag() -> Result<(), B
     };
     wait_for_count(5).await?;
 
-    let member = admin.join_sent_letters(&admin.describe_topic_metadata("dlq.mails").await?).await?;
-    member.commit(&[(PartitionIndex(0), &SentLetters::from_commit(Offset(1), "sent 1+2"))]).await?;
-    member.leave().await;
-    let page = wait_for_count(2).await?;
+    let topic = admin.describe_topic_metadata("dlq.mails").await?;
+    let commit = async |metadata: &str| {
+        admin
+            .commit_sent_letters(&topic, PartitionIndex(0), &SentLetters::from_commit(Offset(1), metadata))
+            .await
+    };
+    commit("sent 1+2").await?;
+    wait_for_count(2).await?;
+    commit("sent 1+2 gaps=1").await?;
+    let page = wait_for_count(1).await?;
     assert!(!page.contains("@sent"), "{page}");
     client.close().await;
     broker.shutdown().await;

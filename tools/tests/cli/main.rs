@@ -30,6 +30,7 @@ mod findings;
 mod foreign_input;
 mod forwarded;
 mod group_losses;
+mod group_retry;
 mod groups;
 mod growth;
 mod help;

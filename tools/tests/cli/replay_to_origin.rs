@@ -2,11 +2,14 @@
 
 use std::hash::{BuildHasher, RandomState};
 
+use quire_client::{Offset, PartitionIndex};
 use quire_command::failure::Exit;
+use quire_protocol::sent_letters::SentLetters;
 use quire_test_support::block_until;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
+use crate::site::assert_contains;
 use crate::support::{Dev, path, text, words};
 
 /// Returns a dead letter whose key and value are `name`, and whose original has the timestamp 5 and the header `region`.
@@ -48,11 +51,12 @@ fn totals(stderr: &str) -> String {
     stderr.split_inclusive('\n').take_while(|line| !line.contains("matched no original")).collect()
 }
 
-/// Returns the records of `orders`, sorted.
+/// Returns the records of `orders` without their marks, in the order of its partitions and offsets.
 fn orders(dev: &Dev) -> Vec<String> {
-    let out = dev.home.stdout(&["replay", "orders", "--flat-out", "--format", "%p %o %k %s %T %h\\n"]);
-    let mut lines: Vec<_> = out.lines().map(str::to_owned).collect();
-    lines.sort();
+    let out = dev.home.stdout(&["replay", "orders", "--flat-out", "--format", "%p %k %s %T %h\\n"]);
+    let unmarked = out.lines().flat_map(|line| line.split("quire.retry.").next());
+    let mut lines = Vec::from_iter(unmarked.map(|line| line.trim_end_matches(',').to_owned()));
+    lines.sort_by_key(|line| line.chars().next());
     lines
 }
 
@@ -71,9 +75,36 @@ fn dead_letters_go_back_as_they_were() {
 
     let (_, stderr) = dev.home.output(&words("replay dead --to-origin --error timeout"), 0);
     assert_eq!(totals(&stderr), "2 dead letters sent back, reached the end\n");
-    assert_eq!(orders(&dev), ["2 0 a a 5 region=eu", "2 1 c c 5 region=eu"]);
+    assert_eq!(orders(&dev), ["2 a a 5 region=eu", "2 c c 5 region=eu"]);
     dev.home.stdout(&words("replay dead --to-origin --key b --header quire.dead.group=billing"));
-    assert_eq!(orders(&dev), ["0 0 b b 5 region=eu", "2 0 a a 5 region=eu", "2 1 c c 5 region=eu"]);
+    assert_eq!(orders(&dev), ["0 b b 5 region=eu", "2 a a 5 region=eu", "2 c c 5 region=eu"]);
+
+    let mark = json!({
+        "region": "eu",
+        "quire.retry.group": "billing",
+        "quire.retry.topic": "orders",
+        "quire.retry.partition": "0",
+        "quire.retry.offset": "7",
+        "quire.retry.timestamp": "5",
+    });
+    assert_eq!(dev.home.json(&words("consume orders --partition 0 --no-follow --json"))[0]["headers"], mark);
+}
+
+#[test]
+fn letters_need_consent_if_another_group_reads_their_origin() {
+    let dev = dev_with_dead(&["a", "b"].map(|name| dead_letter(name, "orders", 0, "e")));
+    dev.home.stdout(&words("group reset billing --topic orders --to end"));
+    dev.home.stdout(&words("replay dead --to-origin --key a"));
+
+    dev.home.stdout(&words("group reset ledger --topic orders --to end"));
+    let refusal = dev.home.output(&words("replay dead --to-origin"), 1).1;
+    assert_contains(
+        &refusal,
+        &["warning: group ledger also reads orders", "quire group retry billing", "--yes"],
+    );
+    assert_eq!(values(&dev), "a");
+    dev.home.stdout(&words("replay dead --to-origin --yes"));
+    assert_eq!(values(&dev), "a b");
 }
 
 #[test]
@@ -118,12 +149,12 @@ fn records_that_cannot_go_back_are_reported_and_the_others_sent() {
     let origins: Vec<_> = summary["origins"].as_array().expect("a list").iter().map(fields).collect();
     let expected = json!([["gone", 0, 0, 1], ["orders", 1, 1, 0], ["orders", 3, 0, 1], ["small", 0, 0, 1]]);
     assert_eq!((json!(origins), &summary["not_dead_letters"]), (expected, &json!(2)));
-    assert_eq!(summary["origins"][3]["first_failed"], json!({ "partition": 0, "offset": 4 }));
+    assert_eq!(summary["origins"][3]["first_failed"], json!({ "partition": 0, "offset": 10 }));
     assert_eq!(
         summary["sources"],
-        json!([{ "partition": 0, "next_offset": 0, "outstanding": 5, "is_safe_to_trim": true }])
+        json!([{ "partition": 0, "next_offset": 6, "outstanding": 5, "is_safe_to_trim": true }])
     );
-    assert_eq!(orders(&dev), ["1 0 fine fine 5 region=eu"]);
+    assert_eq!(orders(&dev), ["1 fine fine 5 region=eu"]);
 }
 
 #[test]
@@ -149,13 +180,13 @@ fn records_that_fit_only_compressed_go_back_in_order() {
     dev.home.stdout(&words("topic create small --partitions 1 --config max.message.bytes=1536"));
     let (out, stderr) = dev.home.output(&words("replay dead --to-origin"), 1);
     assert_eq!(totals(&stderr), "5 dead letters sent back, 1 failed, reached the end\n");
-    assert!(out.contains("(first: partition 0, offset 3)"), "{out}");
+    assert!(out.contains("(first: partition 0, offset 6)"), "{out}");
     let values = dev.home.stdout(&words("replay small --flat-out"));
     assert_eq!(values.lines().collect::<Vec<_>>(), [0, 1, 2, 4, 5].map(|index| names[index].as_str()));
 }
 
 #[test]
-fn the_next_offset_is_that_of_the_first_outstanding_letter() {
+fn letters_that_are_passed_over_stay_outstanding_after_the_next_offset() {
     let dev = dev_with_dead(&["a", "b", "c", "d", "e"].map(|name| dead_letter(name, "orders", 0, "e")));
     let sources = |flags: &str| {
         let out = dev.home.stdout(&words(&format!("replay dead --to-origin --json {flags}")));
@@ -166,40 +197,40 @@ fn the_next_offset_is_that_of_the_first_outstanding_letter() {
         json!([row])
     };
     assert_eq!(sources("--dry-run"), json!([]));
-    assert_eq!(sources("-p 0 --from 4"), source(0, 4));
-    assert_eq!(sources("--key b"), source(0, 3));
-    assert_eq!(sources("-n 2"), source(3, 1));
+    assert_eq!(sources("-p 0 --from 4"), source(5, 4));
+    assert_eq!(sources("--key b"), source(7, 3));
+    assert_eq!(sources("-n 2"), source(9, 1));
     let out = dev.home.stdout(&words("replay dead --to-origin"));
     let last_row: Vec<_> = out.lines().last().expect("a table").split_whitespace().collect();
-    assert_eq!(last_row, ["dead", "0", "5", "0"]);
-    assert_eq!(values(&dev), "e b a c d");
+    assert_eq!(last_row, ["dead", "0", "11", "0"]);
+    assert_eq!(values(&dev), "e b c d a");
 }
 
 /// Returns the values of `orders`, in the order of its partitions and offsets.
 fn values(dev: &Dev) -> String {
-    Vec::from_iter(orders(dev).iter().flat_map(|line| line.split(' ').nth(3))).join(" ")
+    Vec::from_iter(orders(dev).iter().flat_map(|line| line.split(' ').nth(2))).join(" ")
 }
 
 #[test]
 fn a_letter_is_sent_once_unless_its_group_is_reset() {
     let dev = dev_with_dead(&["a", "b"].map(|name| dead_letter(name, "orders", 0, "e")));
     let replay = |flags: &str| dev.home.output(&words(&format!("replay dead --to-origin {flags}")), 0).1;
-    replay("--key b");
+    replay("--key a");
     let (_, notes) = dev.home.output(&words("group reset dead@sent --topic dead --to beginning"), 0);
-    assert!(notes.contains("becomes outstanding, even if it was sent back"), "{notes}");
+    assert!(notes.contains("becomes outstanding, even if it was finished"), "{notes}");
     replay("--flat-out");
     produce_dead(&dev, &[dead_letter("c", "orders", 0, "e")]);
     assert!(replay("--dry-run").starts_with("1 dead letter would be sent back"));
     replay("--flat-out");
     let notes = replay("--from 0");
     assert!(notes.starts_with("0 dead letters sent back") && notes.contains("quire group reset"), "{notes}");
-    assert_eq!(values(&dev), "b a b c");
+    assert_eq!(values(&dev), "a a b c");
 
     dev.home.stdout(&words("topic delete dead --yes"));
     dev.create_topic("dead", "1");
     produce_dead(&dev, &[dead_letter("d", "orders", 0, "e")]);
     replay("--flat-out");
-    assert_eq!(values(&dev), "b a b c d");
+    assert_eq!(values(&dev), "a a b c d");
 }
 
 #[test]
@@ -267,53 +298,76 @@ fn a_failed_letter_stays_outstanding_until_it_is_sent_or_marked() {
 }
 
 #[test]
-fn a_run_stops_before_a_letter_that_its_commit_cannot_hold() {
-    let letter = |number: usize| dead_letter(&number.to_string(), "orders", 0, ["even", "odd"][number % 2]);
-    let dev = dev_with_dead(&Vec::from_iter((0..2200).map(letter)));
-    let (_, notes) = dev.home.output(&words("replay dead --to-origin --trust-letters --error odd"), 1);
-    assert!(notes.contains("alternate too often"), "{notes}");
-    assert!((1000..1100).contains(&orders(&dev).len()));
+fn the_ranges_of_release_0_2_count_as_finished() {
+    let dev = dev_with_dead(&["a", "b", "c", "d", "e", "f"].map(|name| dead_letter(name, "orders", 0, "e")));
+    let (runtime, client) = dev.connect();
+    runtime.block_on(async {
+        let topic = client.admin().describe_topic_metadata("dead").await.expect("it exists");
+        let sent = SentLetters::from_commit(Offset(0), "sent 1+1 2+1");
+        client.admin().commit_sent_letters(&topic, PartitionIndex(0), &sent).await.expect("it commits");
+    });
 
-    dev.home.stdout(&words("replay dead --to-origin --trust-letters"));
-    let mut sent =
-        Vec::from_iter(values(&dev).split(' ').map(|value| value.parse::<u32>().expect("a number")));
-    sent.sort_unstable();
-    assert_eq!(sent, Vec::from_iter(0..2200));
+    let summary = dev.home.json(&words("replay dead --to-origin --key c --json")).remove(0);
+    assert_eq!(summary["sources"][0]["outstanding"], 3);
+    dev.home.stdout(&words("replay dead --to-origin"));
+    assert_eq!(values(&dev), "c d f a");
 }
 
 #[test]
-fn an_operator_needs_a_permission_on_the_group_before_anything_is_sent() {
+fn an_operator_gets_all_missing_permissions_before_anything_is_sent() {
     let dev = dev_with_dead(&[dead_letter("a", "orders", 0, "e")]);
     let profile = dev.home.file("user.toml", "");
     let create = "user create ann --may consume:dead --may produce:orders --yes --out";
     dev.home.stdout(&[&words(create)[..], &[path(&profile)]].concat());
     let replay = ["replay", "dead", "--to-origin", "--trust-letters", "--profile", path(&profile)];
-    let grant = "acl add ann member --exact-group dead@sent";
-    let refusal = dev.home.expect_failure(&replay, Exit::Refused as i32);
-    assert!(refusal.contains("stores which letters were sent back") && refusal.contains(grant), "{refusal}");
+    let grants = [
+        "acl add ann member --exact-group dead@sent",
+        "acl add ann produce --topic dead",
+        "acl add ann write --transactional-id dead@sent",
+    ];
+    assert_contains(&dev.home.expect_failure(&replay, Exit::Refused as i32), &grants);
     assert_eq!(values(&dev), "");
-    dev.home.stdout(&words(grant));
+    for grant in grants {
+        dev.home.stdout(&words(&format!("{grant} --yes")));
+    }
     dev.home.stdout(&replay);
     assert_eq!(values(&dev), "a");
 }
 
-#[test]
-fn a_run_keeps_others_out_and_stores_its_progress_when_it_is_interrupted() {
-    let letters = [("a", 0), ("b", 3_600_000)].map(|(name, timestamp)| {
+/// Starts a broker with the letters `a` and `b`, which are an hour apart.
+fn dev_with_distant_letters() -> Dev {
+    dev_with_dead(&[("a", 0), ("b", 3_600_000)].map(|(name, timestamp)| {
         let mut letter = dead_letter(name, "orders", 0, "e");
         letter["timestamp"] = timestamp.into();
         letter
-    });
-    let dev = dev_with_dead(&letters);
+    }))
+}
+
+#[test]
+fn a_paced_run_commits_while_it_waits_and_reports_when_it_is_interrupted() {
+    let dev = dev_with_distant_letters();
     let mut replay = dev.home.spawn_interruptible(&words("replay dead --to-origin --speed 1"));
     block_until("the first is back", || !orders(&dev).is_empty());
-    let refusal = dev.home.expect_failure(&words("replay dead --to-origin"), 1);
-    assert!(refusal.contains("another run is sending"), "{refusal}");
     replay.signal(Signal::INT);
     let lines: Vec<_> = (0..5).map(|_| replay.line()).collect();
     assert_eq!(lines[4].split_whitespace().collect::<Vec<_>>(), ["dead", "0", "1", "1"], "{lines:?}");
     assert_eq!(replay.end().status.code(), Some(130));
     dev.home.stdout(&words("replay dead --to-origin"));
+    assert_eq!(values(&dev), "a b");
+}
+
+#[test]
+fn a_second_run_takes_over_and_the_first_repeats_no_letter() {
+    let dev = dev_with_distant_letters();
+    let first = dev.home.spawn(&words("replay dead --to-origin --speed 1 --max-gap 3s"));
+    block_until("the first is back", || !orders(&dev).is_empty());
+    first.signal(Signal::STOP);
+    let second = dev.home.stdout_unchecked(&words("replay dead --to-origin"));
+    first.signal(Signal::CONT);
+
+    // On a slow machine, the first run may have been quicker.
+    let notes = text(&first.end().stderr);
+    assert!(second.is_empty() || notes.contains("another run has taken over"), "{notes}");
     assert_eq!(values(&dev), "a b");
 }
 
@@ -371,8 +425,8 @@ fn a_share_groups_letter_sends_its_original_or_its_copy_and_no_other_record() {
     );
     assert!(stderr.contains("warning: 2 dead letters matched no original"), "{stderr}");
     let orders = orders(&dev);
-    assert_eq!(orders[3..6], ["1 3 a a 5 region=eu", "1 4 c c 5 region=eu", "1 5 b b 5 region=eu"]);
-    assert_eq!(Vec::from_iter(orders[6..].iter().map(|line| &line[..7])), ["1 6 x x", "1 7 y y"]);
+    assert_eq!(orders[3..6], ["1 a a 5 region=eu", "1 c c 5 region=eu", "1 b b 5 region=eu"]);
+    assert_eq!(Vec::from_iter(orders[6..].iter().map(|line| &line[..5])), ["1 x x", "1 y y"]);
     assert!(!orders.concat().contains("__dlq"));
 
     dev.home.stdout(&words("topic alter orders --config max.message.bytes=1536"));
@@ -422,7 +476,7 @@ fn letters_are_checked_if_a_writer_of_their_topic_may_not_write_to_the_origin() 
     let (_, stderr) = replay("--flat-out", 1);
     assert!(stderr.starts_with("2 dead letters sent back, 4 failed") && stderr.contains(warning), "{stderr}");
     // The letter's own header is not the original's.
-    assert_eq!(orders(&dev)[1..], ["1 2 kept kept 5 ", "1 3 old old 5 region=eu"]);
+    assert_eq!(orders(&dev)[1..], ["1 kept kept 5 ", "1 old old 5 region=eu"]);
     assert!(replay("--error forged --trust-letters", 0).1.starts_with("4 dead letters sent back"));
 }
 
@@ -435,7 +489,9 @@ fn the_copy_of_a_deleted_record_of_a_transaction_needs_trust() {
     assert!(out.contains("its transaction may have been aborted"), "{out}");
     let summary = dev.home.stdout(&words("replay dead --to-origin --trust-letters --json"));
     assert!(summary.contains(r#""unconfirmed":1"#), "{summary}");
-    assert_eq!(dev.home.stdout(&words("replay orders --flat-out --format %s:%h")), "x:");
+    assert!(
+        dev.home.stdout(&words("replay orders --flat-out --format %s:%h")).starts_with("x:quire.retry.group")
+    );
 }
 
 /// The replay trusted all letters of a worker pool once their writer had lost its permission.
@@ -459,7 +515,7 @@ fn a_letter_of_a_former_writer_is_compared_with_its_original() {
         let (_, stderr) = home.output(&words(line), 0);
         assert!(stderr.contains("1 dead letter matched no original (partition:offset 0:1)"), "{stderr}");
     }
-    assert_eq!(orders(&dev)[8], "0 8 kept kept 5 region=eu");
+    assert_eq!(orders(&dev)[8], "0 kept kept 5 region=eu");
 }
 
 #[test]
@@ -483,11 +539,27 @@ fn a_groups_explanation_counts_its_outstanding_letters() {
         home.run_with_stdin(&["produce", topic, "--input", "ndjson"], letters.join("\n"));
         assert_eq!(failed(group), [format!("{topic} has 3 outstanding dead letters")]);
 
-        home.stdout(&["replay", topic, "--to-origin", "--error", "b"]);
+        home.stdout(&["replay", topic, "--to-origin", "--error", "b", "--yes"]);
         assert_eq!(failed(group), [format!("{topic} has 2 outstanding dead letters")]);
         let bookkeeping = home.json(&["group", "explain", &format!("{topic}@sent"), "--json"]).remove(0);
         assert_eq!(bookkeeping["findings"][0]["weight"], "note", "{bookkeeping}");
-        home.stdout(&["replay", topic, "--to-origin"]);
+        home.stdout(&["replay", topic, "--to-origin", "--yes"]);
         assert!(failed(group).is_empty());
     }
+}
+
+/// Any member of a pool can choose the content of its letter.
+#[test]
+fn an_unverified_letter_is_compared_with_its_original() {
+    let mut letter = share_letter(0, Some("changed"), "e");
+    letter["headers"]["quire.dead.unverified"] = "true".into();
+    letter["headers"]["quire.dead.timestamp"] = "5".into();
+    let dev = dev_with_dead(&[letter]);
+    let original = json!({ "key": "kept", "value": "kept", "timestamp": 5 });
+    dev.home.run_with_stdin(&words("produce orders --partition 1 --input ndjson"), original.to_string());
+
+    let (out, _) = dev.home.output(&words("replay dead --to-origin"), 1);
+    assert!(out.contains("differs from its dead letter"), "{out}");
+    dev.home.stdout(&words("replay dead --to-origin --trust-letters"));
+    assert_eq!(values(&dev), "kept changed");
 }

@@ -82,7 +82,7 @@ fn an_operator_finds_and_aborts_the_transaction_that_delays_readers() {
     let letter = json!({ "value": "open", "headers": headers });
     home.run_with_stdin(&words("produce dead --input ndjson"), letter.to_string());
     let assert_letter_fails = || {
-        let (out, _) = home.output(&words("replay dead --to-origin"), 1);
+        let (out, _) = home.output(&words("replay dead --to-origin --yes"), 1);
         assert!(out.contains("offset 0 is in an aborted transaction, or in or after an open one"), "{out}");
     };
     assert_letter_fails();

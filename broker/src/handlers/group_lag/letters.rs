@@ -41,7 +41,7 @@ pub(super) async fn count(
         return Vec::new();
     }
     let has_setting = |topic: &Topic| is_on(&topic.notes.inert, TOPIC_SETTING);
-    // A mirror's letters are sent back at its source.
+    // A mirror's letters are retried at its source.
     let topics = image.topics().filter(|topic| {
         (has_setting(topic) || topic.name.ends_with(POOL_TOPIC_SUFFIX))
             && topic.mirror_state() != MirrorState::Copying

@@ -563,7 +563,7 @@ fn write_lag_metrics(page: &mut Page, lags: &[TopicLag], image: &Image) {
 }
 
 fn write_letter_metrics(page: &mut Page, topics: &[TopicLetters]) {
-    let help = "Dead letters that were not sent back. The group is set if only the name GROUP.dead marks a dead-letter topic.";
+    let help = "Dead letters that wait for a retry. The group is set if only the name GROUP.dead marks a dead-letter topic.";
     let mut family = page.add_family("quire_dead_letters_outstanding", help);
     for TopicLetters { topic, group, outstanding } in topics {
         family.add(&[("topic", topic), ("group", &group.as_deref().unwrap_or_default())], outstanding);

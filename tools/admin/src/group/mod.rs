@@ -1,10 +1,11 @@
-//! `quire group`: list, describe, explain, dismiss, config, reset, pause, resume, delete.
+//! `quire group`: list, describe, explain, dismiss, config, reset, retry, pause, resume, delete.
 
 pub(crate) mod config;
 mod delete;
 mod dismiss;
 mod pause;
 mod reset;
+mod retry;
 mod table;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -51,6 +52,8 @@ pub enum GroupCommand {
     Config(config::ConfigArgs),
     /// Move a group to another position, or undo its last reset
     Reset(reset::ResetArgs),
+    /// Give a group its dead letters again, or give them up
+    Retry(retry::RetryArgs),
     /// Take all partitions from a group's members, which keep running
     Pause(pause::PauseArgs),
     /// End a group's pause, or cancel its unfinished reset
@@ -87,18 +90,22 @@ pub fn run<'a>(choice: &'a ClusterChoice, command: &'a GroupCommand) -> CommandF
 }
 
 async fn execute(choice: &ClusterChoice, command: &GroupCommand) -> Result<Exit, Failure> {
-    let work = async |client: &Client| match command {
-        GroupCommand::List(args) => list(client, args.json).await,
-        GroupCommand::Describe(args) => describe(client, args).await,
-        GroupCommand::Explain(args) => explain_group(client, args).await,
-        GroupCommand::Dismiss(args) => dismiss::run(client, args).await,
-        GroupCommand::Config(args) => config::run(client, args).await,
-        GroupCommand::Reset(args) => reset::run(client, args).await,
-        GroupCommand::Pause(args) => pause::pause(client, args).await,
-        GroupCommand::Resume(args) => pause::resume(client, args).await,
-        GroupCommand::Delete(args) => delete::run(client, args).await,
+    let work = async |client: &Client| {
+        match command {
+            GroupCommand::List(args) => list(client, args.json).await,
+            GroupCommand::Describe(args) => describe(client, args).await,
+            GroupCommand::Explain(args) => explain_group(client, args).await,
+            GroupCommand::Dismiss(args) => dismiss::run(client, args).await,
+            GroupCommand::Config(args) => config::run(client, args).await,
+            GroupCommand::Reset(args) => reset::run(client, args).await,
+            GroupCommand::Retry(args) => return Box::pin(retry::run(client, args)).await,
+            GroupCommand::Pause(args) => pause::pause(client, args).await,
+            GroupCommand::Resume(args) => pause::resume(client, args).await,
+            GroupCommand::Delete(args) => delete::run(client, args).await,
+        }
+        .map(|()| Exit::Done)
     };
-    connect::with_client(choice, work).await.map(|()| Exit::Done)
+    connect::with_client(choice, work).await
 }
 
 async fn list(client: &Client, json: bool) -> Result<(), Failure> {

@@ -28,7 +28,7 @@ pub struct DeleteArgs {
     /// Succeed if a topic is not there
     #[arg(long)]
     if_exists: bool,
-    /// Erase them at once from the disks and the archive, with the deleted topics of these names; a deleted topic's id erases only that one
+    /// Erase them at once from the disks and the archive, with their dead letters and deleted namesakes; an id erases only that topic
     #[arg(long)]
     purge: bool,
     /// Do not ask; a script needs this only if a reader still needs the records, or a running group could then skip some
@@ -53,7 +53,10 @@ pub(super) async fn run(client: &Client, args: &DeleteArgs) -> Result<(), Failur
     let readers::ReaderNotes { sentences: mut reader_notes, may_skip } =
         readers::before_deletion(&client.admin(), &args.topics).await;
     let records = Vec::from_iter(args.topics.iter().map(|topic| Records::all(topic)));
-    let needs = needs::find(&client.admin(), Removal::Deletion, &records).await;
+    let needs = match args.purge {
+        true => needs::find_for_purge(&client.admin(), &args.topics).await,
+        false => needs::find(&client.admin(), Removal::Deletion, &records).await,
+    };
     needs.lines().iter().for_each(|line| output::note(line));
     let is_asked = !args.yes && (may_skip || !needs.warnings.is_empty() || question::is_interactive());
 

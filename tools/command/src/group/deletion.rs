@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use quire_client::{Client, TopicId};
-use quire_protocol::CollectBTree;
+use quire_protocol::{CollectBTree, retry};
 
-use super::{away, delete_failure, group_failure};
+use super::{away, delete_failure, group_failure, outstanding};
 use crate::advice;
 use crate::failure::Failure;
 use crate::needs::{self, Needs, Records, Removal};
@@ -58,6 +58,10 @@ impl GroupDeletion {
         let named = topics.values().filter(|topic| !topic.is_empty());
         let records = Vec::from_iter(named.map(|topic| Records::all(topic)));
         let mut needs = needs::find(&admin, Removal::OffsetDeletion(&report), &records).await;
+        if is_whole && outstanding::has_unstarted_retries(&admin, description).await {
+            let (group, topic) = (one_line(group), retry::topic_of(group));
+            needs.warnings.push(format!("group {group} has not started to read its retries in {topic}"));
+        }
         if report.losses.iter().any(|loss| is_whole || topics.contains_key(&loss.id.topic)) {
             let explain = advice!("group explain {}", group);
             needs.warnings.push(format!(

@@ -1,4 +1,4 @@
-//! Groups: snapshots, their diagnosis, and resets.
+//! Groups: snapshots, their diagnosis, resets and retries.
 
 pub mod away;
 pub mod blocking;
@@ -9,6 +9,7 @@ pub mod losses;
 pub mod mirrored;
 pub mod outstanding;
 pub mod reset;
+pub mod retry;
 pub mod running;
 #[doc(hidden)]
 pub mod sample;

@@ -7,7 +7,7 @@ use quire_client::{
     PartitionOffset, Position, ShareGroupReport, Timestamp, TopicPartition,
 };
 use quire_protocol::CollectBTree;
-use quire_protocol::{command, sent_letters};
+use quire_protocol::{command, retry, sent_letters};
 
 use super::{away, group_failure, group_failure_with_nearest, running, snapshot, warnings};
 use crate::advice;
@@ -51,7 +51,7 @@ pub struct Request {
 }
 
 impl Request {
-    /// Moves all partitions of the topics that the group has committed.
+    /// Moves all partitions of the topics that the group has committed, except its retry topic.
     pub fn new(group: &str, target: Target) -> Request {
         Request {
             group: group.to_owned(),
@@ -314,7 +314,7 @@ pub async fn plan(client: &Client, request: &Request) -> Result<Plan, Failure> {
     }
     if sent_letters::topic_of(&request.group).is_some() && !plan.is_empty() {
         plan.notes.push(
-            "every dead letter from the new offsets on becomes outstanding, even if it was sent back"
+            "every dead letter from the new offsets on becomes outstanding, even if it was finished or appended again"
                 .to_owned(),
         );
     }
@@ -462,6 +462,8 @@ fn select_topics(request: &Request, group: Option<&GroupDescription>) -> Result<
     if let Target::To(_) | Target::Listed = request.target {
         topics.extend(group.members.iter().flat_map(|member| &member.assigned).map(|it| it.topic.clone()));
     }
+    // The retries are no history, so the group repeats or skips them only if the user names their topic.
+    topics.remove(&retry::topic_of(&request.group));
     if topics.is_empty() {
         let what = format!("group \"{}\" has committed nothing yet", request.group);
         return Err(Failure::usage(what).hint(format!("name its topic: {}", request.topic_option())));

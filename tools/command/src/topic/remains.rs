@@ -8,15 +8,15 @@ use crate::advice;
 use crate::archive;
 use crate::output::one_line;
 
-const COPIES_NOTE: &str =
-    "mirrors, dead letters, and topics that were replayed or restored from it keep their copies";
+const COPIES_NOTE: &str = "mirrors, dead-letter topics that list no origins, \
+     and topics that were replayed or restored from it keep their copies";
 const STANDBY_NAMES_NOTE: &str = "if the topic had a former name, or its name is in use again, \
      find its copies among the standby's deleted topics, and purge them by their ids";
 const VERSIONS_NOTE: &str = "a bucket with versioning keeps old versions";
 const UNCHECKED_NOTE: &str =
     "the bucket could not be checked: restored records may stay in the lost cluster's folder";
 
-/// Purges the topics of a name, or a deleted topic by its id. Returns a sentence for each remaining copy.
+/// Purges the topics of a name, or a deleted topic by its id. Returns a sentence for each remaining copy, and for the erased letters.
 ///
 /// # Errors
 /// If the purge fails.
@@ -28,9 +28,12 @@ pub async fn purge(admin: &Admin, name: &str) -> Result<Vec<String>, Error> {
     let by_id = before.iter().find(|topic| topic.id.to_string() == name);
     let name = by_id.map_or(name, |topic| &topic.name);
 
+    let erased = remains.letter_topics.iter();
+    let mut notes = Vec::from_iter(
+        erased.map(|topic| format!("topic {topic} had its dead letters or retries, and was erased too")),
+    );
     let absent = remains.absent_brokers.iter();
-    let mut notes =
-        Vec::from_iter(absent.map(|id| format!("broker {id} is down, and keeps its files until it returns")));
+    notes.extend(absent.map(|id| format!("broker {id} is down, and keeps its files until it returns")));
 
     // A purge by name would also erase a newer topic of that name.
     let remedy = match by_id {

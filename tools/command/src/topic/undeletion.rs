@@ -74,7 +74,7 @@ pub fn list_topic_warnings(topic: &TopicDescription, undeletion: Option<&Undelet
 }
 
 /// Lets the progress of a dead-letter topic follow its new name. That is the undeleted topic, or the one that was set aside for it.
-/// Returns a warning if that fails, because letters that were sent back would then count as outstanding again.
+/// Returns a warning if that fails, because finished letters would then count as outstanding again.
 pub async fn move_sent_letters(
     admin: &Admin,
     old_name: &str,
@@ -102,10 +102,10 @@ pub async fn move_sent_letters(
     };
     Vec::from_iter(outcome.err().map(|error| {
         format!(
-            "dead letters in {} that were sent back may count as outstanding again ({}); check them before you send any: {}",
+            "finished dead letters in {} may count as outstanding again ({}); check them before you retry any: {}",
             one_line(renamed),
             one_line(&error.to_string()),
-            advice!("replay {} --to-origin --dry-run", renamed)
+            advice!("consume {} --no-follow --json", renamed)
         )
     }))
 }
@@ -129,16 +129,14 @@ async fn add_sent_letters(
     topic: &TopicDescription,
     mut sent: SentByPartition,
 ) -> Result<(), Error> {
-    let member = admin.join_sent_letters(topic).await?;
-    let merge = async {
-        for (partition, earlier) in admin.sent_letters(topic).await? {
-            sent.entry(partition).or_default().merge(&earlier);
+    let earlier = admin.sent_letters(topic).await?;
+    for (partition, sent) in &mut sent {
+        if let Some(earlier) = earlier.get(partition) {
+            sent.merge(earlier);
         }
-        member.commit(&Vec::from_iter(sent.iter().map(|(partition, sent)| (*partition, sent)))).await
-    };
-    let outcome = merge.await;
-    member.leave().await;
-    outcome
+        admin.commit_sent_letters(topic, *partition, sent).await?;
+    }
+    Ok(())
 }
 
 /// Waits until the topic's running groups have its partitions, and returns the warnings about them.

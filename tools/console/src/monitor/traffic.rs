@@ -10,6 +10,7 @@ use quire_command::group::blocking::add_transactions;
 use quire_command::group::explain::Snapshot;
 use quire_command::group::outstanding::{OutstandingLetters, is_dead_letter_topic};
 use quire_command::group::{mirrored, share_starts};
+use quire_command::letters::topic::topics_of_group;
 use quire_command::mirror::find_read_only;
 use quire_command::time;
 use quire_command::topic::settings::is_compacted;
@@ -184,20 +185,27 @@ impl History {
     }
 }
 
-/// Returns the topics with outstanding letters, those with the most first. A mirror's letters are sent back at its source.
+/// Returns the topics with outstanding letters, those with the most first. A mirror's letters are retried at its source.
 async fn count_dead_letters(
     admin: &Admin,
     topics: &[TopicDescription],
     groups: &[GroupReport],
     mirrors: &[MirroredTopic],
 ) -> Vec<OutstandingLetters> {
-    let groups = groups.iter().map(|it| it.description.summary.name.as_str()).collect_set();
+    let names = groups.iter().map(|it| it.description.summary.name.as_str()).collect_set();
     let mirrors = mirrors.iter().map(|it| &it.name).collect_set();
     let topics =
         Vec::from_iter(topics.iter().filter(|it| {
-            is_dead_letter_topic(it, |name| groups.contains(name)) && !mirrors.contains(&it.name)
+            is_dead_letter_topic(it, |name| names.contains(name)) && !mirrors.contains(&it.name)
         }));
     let mut found = OutstandingLetters::of_topics(admin, topics).await;
+    for letters in &mut found {
+        let is_sender = |report: &&GroupReport| {
+            let configured = report.share.as_ref().and_then(|share| share.dead_letter_topic.clone());
+            topics_of_group(&report.description.summary.name, configured).contains(&letters.topic)
+        };
+        letters.group = groups.iter().find(is_sender).map(|report| report.description.summary.name.clone());
+    }
     found.sort_by_key(|letters| std::cmp::Reverse(letters.count.clone().ok()));
     found
 }

@@ -97,7 +97,9 @@ pub struct Snapshot {
     /// Why a share group's dead-letter topic takes no letters, once [`check`](super::dead_letters::check) has looked.
     pub dead_letter_problem: Option<Finding>,
     /// The group's outstanding dead letters, once [`check`](super::outstanding::check) has found some.
-    pub outstanding_letters: Option<OutstandingLetters>,
+    pub outstanding_letters: Vec<OutstandingLetters>,
+    /// Whether retries wait that the lag lacks, once [`check`](super::outstanding::check) has looked.
+    pub has_unstarted_retries: bool,
     /// The losses that have not been dismissed.
     pub losses: Vec<quire_client::GroupLoss>,
     /// See [`GroupReport::unknown_starts`].
@@ -130,7 +132,8 @@ impl Snapshot {
             left,
             is_mirrored: false,
             dead_letter_problem: None,
-            outstanding_letters: None,
+            outstanding_letters: Vec::new(),
+            has_unstarted_retries: false,
             group: report.description,
             unassigned: report.unassigned,
             offsets_retention: report.offsets_retention,
@@ -188,6 +191,7 @@ pub fn explain(earlier: &Snapshot, now: &Snapshot) -> Vec<Finding> {
         check_unassigned(now, &mut findings);
         subscriptions::check_unowned(now, &mut findings);
         subscriptions::check_left_topics(now, &mut findings);
+        subscriptions::check_unread_retries(now, &mut findings);
         check_members(now, &mut findings);
         check_deleted_partitions(now, &mut findings);
         check_partitions(now, &mut findings);
@@ -207,7 +211,7 @@ pub fn retention_findings(now: &Snapshot) -> Vec<Finding> {
     findings
 }
 
-/// Explains the group that stores which dead letters were sent back. It has no consumers, so its lag is not a stall.
+/// Explains the group that stores which dead letters are finished. It has no consumers, so its lag is not a stall.
 fn explain_sent_letters(now: &Snapshot, topic: &str) -> Vec<Finding> {
     let mut findings = Vec::new();
     check_hold(now, &mut findings);
@@ -215,10 +219,10 @@ fn explain_sent_letters(now: &Snapshot, topic: &str) -> Vec<Finding> {
         &mut findings,
         Severity::Note,
         format!(
-            "the group stores which dead letters of {} were sent back, and needs no consumers",
+            "the group stores which dead letters of {} are finished, and needs no consumers",
             one_line(topic)
         ),
-        format!("see the outstanding letters: {}", advice!("replay {} --to-origin --dry-run", topic)),
+        format!("see the outstanding letters: {}", advice!("group retry GROUP --dry-run")),
     );
     findings
 }
@@ -395,9 +399,12 @@ fn check_empty_group(now: &Snapshot, findings: &mut Vec<Finding>) {
             "a new member would wait for an open transaction".to_owned(),
             format!("when the transaction has ended, {}", start()),
         ),
+        0 if now.has_unstarted_retries => {
+            (Severity::Stuck, "no member processes its retries".to_owned(), start())
+        }
         _ if now.progress.is_empty() => (Severity::Stuck, "it has committed nothing".to_owned(), start()),
         0 if is_known
-            && (share::has_passed_records(now) || now.outstanding_letters.is_some() || has_lost(now)) =>
+            && (share::has_passed_records(now) || !now.outstanding_letters.is_empty() || has_lost(now)) =>
         {
             (Severity::Note, "no record waits for it".to_owned(), idle_advice(now))
         }

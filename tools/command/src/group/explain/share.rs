@@ -114,7 +114,7 @@ fn check_given_up(
     );
     let is_recent_loss = share.dead_letter_topic.is_none() && ago < RECENT_EVENT_WINDOW;
     let todo = match &share.dead_letter_topic {
-        Some(_) if now.outstanding_letters.is_some() => {
+        Some(_) if !now.outstanding_letters.is_empty() => {
             "see the entry of the outstanding dead letters".to_owned()
         }
         Some(letters) => format!("nothing to do: {} has no outstanding dead letters", one_line(letters)),

@@ -1,7 +1,7 @@
 //! The partitions that no member reads: a topic that the group has left, and subscribed partitions without an owner.
 
 use quire_client::{GroupDescription, GroupProgress, GroupState};
-use quire_protocol::CollectBTree;
+use quire_protocol::{CollectBTree, retry};
 
 use super::{Finding, Severity, Snapshot, add_finding, format_partitions, group_name};
 use crate::advice;
@@ -18,7 +18,7 @@ pub(super) fn is_left(group: &GroupDescription, progress: &GroupProgress) -> boo
 pub(super) fn check_left_topics(now: &Snapshot, findings: &mut Vec<Finding>) {
     for partitions in now.left.chunk_by(|a, b| a.id.topic == b.id.topic) {
         let (topic, unread) = (&partitions[0].topic, sum_lag(partitions));
-        if unread == 0 {
+        if unread == 0 || *topic == retry::topic_of(group_name(now)) {
             continue;
         }
         add_finding(
@@ -32,6 +32,24 @@ pub(super) fn check_left_topics(now: &Snapshot, findings: &mut Vec<Finding>) {
             format!(
                 "start a consumer of that topic, or delete the offsets that the group no longer needs: {}",
                 advice!("group delete {} --topic {}", group_name(now), topic)
+            ),
+        );
+    }
+}
+
+/// Reports the retries of a running group whose members do not subscribe to its retry topic.
+pub(super) fn check_unread_retries(now: &Snapshot, findings: &mut Vec<Finding>) {
+    let topic = retry::topic_of(group_name(now));
+    let has_retries =
+        now.has_unstarted_retries || sum_lag(now.left.iter().filter(|it| it.topic == topic)) > 0;
+    if has_retries && !now.group.members.is_empty() {
+        add_finding(
+            findings,
+            Severity::Failed,
+            format!("retries wait in {topic}, and no member reads that topic"),
+            format!(
+                "start a pool or a worker of release 0.3.0 or later, whose user may consume all of its dead.letter.origins: {}",
+                advice!("topic describe {}", topic)
             ),
         );
     }

@@ -24,8 +24,8 @@ pub fn render_list(status: &Status) -> Html {
                     (render_badge(finding, !status.snapshot.group.members.is_empty()))
                     p {
                         (view::text(&finding.what))
-                        @if let (Severity::Failed, Some(letters)) = (finding.weight, &status.snapshot.outstanding_letters) {
-                            " · " a href=(address::send_back(&letters.topic)) { "Send back" }
+                        @if let Some(letters) = status.snapshot.outstanding_letters.iter().find(|it| it.finding() == *finding) {
+                            " · " a href=(address::dead_letters(&letters.topic)) { "Retry" }
                         }
                     }
                     p.group-remedy { (view::text(advice)) @if !command.is_empty() { code { (view::text(command)) } } }

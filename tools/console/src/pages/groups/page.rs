@@ -21,6 +21,7 @@ use super::{figures, findings, members, partitions, reset};
 use crate::context::Context;
 use crate::live::{self, Update};
 use crate::pages::permissions::may_change;
+use crate::pages::replay::RetryGroup;
 use crate::params::Params;
 use crate::view::{self, Page, PageError, Section};
 use crate::{address, change};
@@ -139,7 +140,9 @@ impl Regions {
                     let resume = status.snapshot.pause.is_some();
                     let pause = PauseGroup { name: query.name.clone(), resume };
                     let dismiss = DismissLosses { name: query.name.clone(), until: 0 };
+                    let retry = RetryGroup::new(&query.name);
                     html! {
+                        @if !status.snapshot.outstanding_letters.is_empty() { (change::button(context, &retry, "Retry dead letters")) " " }
                         @if !status.snapshot.losses.is_empty() { (change::button(context, &dismiss, "Dismiss losses")) " " }
                         (change::button(context, &pause, if resume { "Resume" } else { "Pause" }))
                     }

@@ -217,18 +217,17 @@ fn of_dead_letters(choice: &ClusterChoice, traffic: &Traffic) -> Vec<Entry> {
     let named = topics.iter().take(NAMED_MAX).map(|letters| Entry {
         tone: Tone::Warning,
         subject: format!("Dead letters of {}", letters.topic),
-        address: address::send_back(&letters.topic),
-        lines: vec![letters.finding().what, "fix the cause, then send the letters back".to_owned()],
-        command: CommandLine::new(choice, "replay")
-            .argument(&letters.topic)
-            .flag("--to-origin", true)
+        address: address::dead_letters(&letters.topic),
+        lines: vec![letters.finding().what, "fix the cause, then retry the letters".to_owned()],
+        command: CommandLine::new(choice, "group retry")
+            .argument(letters.group.as_deref().unwrap_or("GROUP"))
             .flag("--dry-run", true),
         event_number: None,
     });
     let rest = (topics.len() > NAMED_MAX).then(|| Entry {
         tone: Tone::Warning,
         subject: counted((topics.len() - NAMED_MAX) as u64, "more dead-letter topic"),
-        address: address::send_back(&topics[NAMED_MAX].topic),
+        address: address::dead_letters(&topics[NAMED_MAX].topic),
         lines: Vec::new(),
         command: CommandLine::new(choice, "topic list"),
         event_number: None,

@@ -3,8 +3,8 @@
 use maud::{Html, html};
 use quire_client::{Bytes, ConsumedRecord, DeadLetter, Timestamp};
 use quire_command::failure::Failure;
+use quire_command::letters::has_copy;
 use quire_command::output::{bytes, thousands};
-use quire_command::replay::has_copy;
 use quire_command::schema::{DecodedRecord, Decoding, SchemaId};
 use quire_protocol::CollectBTree;
 
@@ -58,8 +58,7 @@ pub async fn render_rows(source: &TopicSource<'_>, rows: Vec<&Row>) -> Result<Ht
 
 /// Says what a record without a value is.
 pub(super) fn describe_absent_value(record: &ConsumedRecord) -> &'static str {
-    let lacks_copy =
-        record.value.is_none() && DeadLetter::parse(record).is_some_and(|letter| !has_copy(record, &letter));
+    let lacks_copy = record.value.is_none() && !has_copy(record) && DeadLetter::parse(record).is_some();
     if lacks_copy { "dead letter without a copy" } else { "tombstone" }
 }
 

@@ -223,7 +223,8 @@ impl Change for IntoTopic {
         };
         let title = format!("Replay {} into {}", self.topic, self.into);
         let selection = self.selection()?;
-        let destination = Destination::Topic(Box::new(copy), Box::new(copied), newer, selection.window);
+        let destination =
+            Destination { copy: Box::new(copy), copied: Box::new(copied), newer, window: selection.window };
         let replay =
             open_same(&context.client, &[&self.topic, &self.into], &selection, &self.previewed).await?;
         start_job(context, title, selection, replay, destination, move |command| self.add_options(command))

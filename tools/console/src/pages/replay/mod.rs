@@ -5,8 +5,8 @@ mod cursor;
 mod job;
 mod overview;
 mod player;
+mod retry;
 mod selection;
-mod send_back;
 mod timeline;
 
 use std::sync::Arc;
@@ -21,6 +21,7 @@ use quire_command::failure::Failure;
 use quire_command::{connect, time};
 
 use self::cursor::Cursor;
+pub use self::retry::RetryGroup;
 use self::selection::{Query, Selection, Window};
 use super::records::COLUMNS;
 use crate::context::{Context, Routes};
@@ -45,9 +46,9 @@ pub fn routes() -> Routes {
         .route("/replay/histogram", get(overview::histogram))
         .route("/replay/extent", get(overview::extent))
         .route("/replay/dead-letters", get(overview::dead_letters))
-        .route("/replay/send-back", get(send_back::page))
+        .route("/replay/retry", get(retry::page))
         .merge(change::routes::<changes::IntoTopic>())
-        .merge(change::routes::<send_back::ToOrigin>())
+        .merge(change::routes::<RetryGroup>())
 }
 
 async fn page(

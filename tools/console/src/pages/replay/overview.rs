@@ -12,7 +12,7 @@ use quire_command::replay::span;
 use quire_command::time;
 
 use super::selection::{self, Query, Selection, Window};
-use super::{send_back, timeline};
+use super::{retry, timeline};
 use crate::address;
 use crate::context::Context;
 use crate::pages::records::HeldBack;
@@ -95,7 +95,7 @@ pub async fn extent(
     }))
 }
 
-/// The form that sends dead letters back, if the topic is meant for them or the window has some.
+/// The form that retries dead letters, if the topic is meant for them or the window has some.
 pub async fn dead_letters(
     State(context): State<Arc<Context>>,
     Params(query): Params<Query>,
@@ -110,8 +110,7 @@ pub async fn dead_letters(
             return Ok(Fragment(Html::default()));
         }
     }
-    let letters = send_back::count(&context, &topic.name).await?;
-    Ok(Fragment(send_back::panel(&context, &topic.name, letters.as_ref())))
+    Ok(Fragment(retry::panel(&context, &topic.name).await?))
 }
 
 async fn has_dead_letters(

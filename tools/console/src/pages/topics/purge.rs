@@ -4,13 +4,14 @@ use std::sync::Arc;
 
 use maud::html;
 use quire_command::failure::Failure;
+use quire_command::needs;
 use quire_command::output::bytes;
 use quire_command::time;
 use quire_command::topic::remains;
 use serde::{Deserialize, Serialize};
 
 use super::undelete::find_deleted;
-use crate::change::{Change, Confirmation, Outcome, Preview};
+use crate::change::{self, Change, Confirmation, Outcome, Preview};
 use crate::command_line::CommandLine;
 use crate::context::Context;
 
@@ -24,6 +25,7 @@ impl Change for PurgeTopic {
 
     async fn preview(&mut self, context: &Arc<Context>) -> Result<Preview, Failure> {
         let topic = find_deleted(context, &self.topic_id).await?;
+        let needs = needs::find_for_purge(&context.client.admin(), &[topic.id.to_string()]).await;
         let command = CommandLine::new(&context.options.choice, "topic delete").argument(topic.id);
         Ok(Preview {
             title: format!("Purge the deleted topic {}?", topic.name),
@@ -33,6 +35,7 @@ impl Change for PurgeTopic {
                     @if let Some(size) = topic.size_bytes { ", and frees " strong { (bytes(size)) } }
                     ". It cannot be brought back. Other topics of this name stay."
                 }
+                (change::render_needs(&needs))
             },
             command: Some(command.flag("--purge", true).flag("--if-exists", true)),
             confirmation: Confirmation::Destructive("Purge"),

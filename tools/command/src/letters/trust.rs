@@ -1,8 +1,11 @@
 //! Decides whether a dead letter may name its origin.
 //!
-//! Any writer of a dead-letter topic chooses the headers of its records, and a replay writes with the operator's permissions. So
+//! Any writer of a dead-letter topic chooses the headers of its records, and a run writes with the operator's permissions. So
 //! the headers alone count only if all those writers could write to the origin themselves. Earlier writers and those of a mirror's
-//! source are unknown, so the replay still warns of each letter that matches no original.
+//! source are unknown, so the run still warns of each letter that matches no original.
+//!
+//! The headers of a letter that a pool has sent to a broker are the broker's, but any member of the group can have chosen its content.
+//! So that content counts only for a retry in the group's own topic.
 //!
 //! Otherwise a letter must have the key and value of its original. Without a copy or an original, its group must read the origin's
 //! partition, and send its letters to this topic.
@@ -12,6 +15,8 @@ use std::collections::{BTreeSet, HashMap};
 use quire_client::acl::{AclBinding, Operation, ResourceType};
 use quire_client::{AclOperation, Client, DeadLetter, Error, GroupProgress, Permissions};
 use quire_protocol::CollectBTree;
+
+use super::topic::{configured_topic, topics_of_group};
 
 /// Headers name the groups, so their number has no other bound.
 const GROUPS_MAX: usize = 64;
@@ -89,17 +94,15 @@ impl LetterTrust {
     }
 }
 
-/// The brokers do not store a worker pool's dead-letter topic, so only its default name counts.
 async fn partitions_of(
     client: &Client,
     letter: &DeadLetter,
     letters: &str,
 ) -> Result<Vec<GroupProgress>, Error> {
     let report = client.admin().group_report(&letter.group).await?;
-    let is_its_topic = match &report.share {
-        Some(share) => letter.is_from_share_group && share.dead_letter_topic.as_deref() == Some(letters),
-        None => !letter.is_from_share_group && letters.strip_suffix(".dead") == Some(&letter.group),
-    };
+    let configured = configured_topic(&client.admin(), &letter.group, report.share.as_ref()).await;
+    let is_its_topic = report.share.is_some() == letter.is_from_share_group
+        && topics_of_group(&letter.group, configured).iter().any(|topic| topic == letters);
     if is_its_topic { client.admin().group_progress(&report.description).await } else { Ok(Vec::new()) }
 }
 

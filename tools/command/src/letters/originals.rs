@@ -3,9 +3,10 @@
 use std::collections::{BTreeMap, HashMap};
 
 use quire_client::{
-    Client, ConsumeError, ConsumedRecord, Consumer, DeadLetter, IsolationLevel, Offset, PartitionIndex,
-    Position, Timestamp,
+    Client, ConsumeError, ConsumedRecord, Consumer, DeadLetter, ErrorCode, IsolationLevel, Offset,
+    PartitionIndex, Position, Timestamp,
 };
+use quire_protocol::dead_letter::TIMESTAMP_HEADER;
 
 const CONSUMERS_MAX: usize = 64;
 const CONSUMER_MEMORY_BYTES: usize = 256 * 1024;
@@ -23,15 +24,47 @@ pub(super) enum Original {
     Different,
 }
 
-/// Keeps a consumer open for each origin, because its letters mostly have ascending offsets.
+/// Keeps a consumer open for each origin, because a run reads its originals in ascending order.
 #[derive(Default)]
 pub(super) struct Originals {
     /// Each consumer, with the offset of its last record. The key says whether it reads only committed records.
     consumers: BTreeMap<(String, PartitionIndex, bool), (Consumer, Offset)>,
     created_at: HashMap<String, Option<Timestamp>>,
+    partitions: HashMap<String, u32>,
 }
 
 impl Originals {
+    /// Returns 0 for a topic that does not exist.
+    pub(super) async fn count_partitions(
+        &mut self,
+        client: &Client,
+        topic: &str,
+    ) -> Result<u32, ConsumeError> {
+        if let Some(known) = self.partitions.get(topic) {
+            return Ok(*known);
+        }
+        let partitions = match client.admin().describe_topic_metadata(topic).await {
+            Err(error) if error.code() == Some(ErrorCode::UnknownTopic) => 0,
+            described => described?.partitions.len() as u32,
+        };
+        self.partitions.insert(topic.to_owned(), partitions);
+        Ok(partitions)
+    }
+
+    /// Returns whether the origin was deleted and created again after the letter, so that it has other records at the same offsets.
+    pub(super) async fn is_replaced(
+        &mut self,
+        client: &Client,
+        letter: &ConsumedRecord,
+        origin: &DeadLetter,
+    ) -> Result<bool, ConsumeError> {
+        if !self.created_at.contains_key(&origin.topic) {
+            let created_at = client.admin().topic_created_at(&origin.topic).await?;
+            self.created_at.insert(origin.topic.clone(), created_at);
+        }
+        Ok(self.created_at[&origin.topic] > Some(letter.timestamp))
+    }
+
     /// Looks up the record that `letter` names. Cancel safe.
     pub(super) async fn read(
         &mut self,
@@ -39,12 +72,10 @@ impl Originals {
         letter: &ConsumedRecord,
         origin: &DeadLetter,
     ) -> Result<Original, ConsumeError> {
-        if !self.created_at.contains_key(&origin.topic) {
-            let created_at = client.admin().topic_created_at(&origin.topic).await?;
-            self.created_at.insert(origin.topic.clone(), created_at);
-        }
-        // A topic that was deleted and created again has other records at the same offsets.
-        if origin.is_from_share_group && self.created_at[&origin.topic] > Some(letter.timestamp) {
+        // Other letters have their original's timestamp as evidence.
+        if (origin.is_from_share_group || !has_copy(letter))
+            && self.is_replaced(client, letter, origin).await?
+        {
             return Ok(Original::Different);
         }
         // Only the second read tells an uncommitted record from a deleted one.
@@ -97,15 +128,15 @@ impl Originals {
     }
 }
 
-/// Whether a letter has the key and value of its record. A worker pool's always has them.
-pub fn has_copy(letter: &ConsumedRecord, origin: &DeadLetter) -> bool {
-    !origin.is_from_share_group || letter.key.is_some() || letter.value.is_some()
+/// Whether a letter has the key and value of its record. The share groups of 0.2.0 did not mark their copies.
+pub fn has_copy(letter: &ConsumedRecord) -> bool {
+    letter.header(TIMESTAMP_HEADER).is_some() || letter.key.is_some() || letter.value.is_some()
 }
 
 fn agrees_with(letter: &ConsumedRecord, origin: &DeadLetter, found: &ConsumedRecord) -> bool {
     let has_same_content = found.key == letter.key && found.value == letter.value;
-    (has_same_content || !has_copy(letter, origin))
-        && (origin.is_from_share_group || found.timestamp == origin.timestamp)
+    !has_copy(letter)
+        || (has_same_content && (origin.is_from_share_group || found.timestamp == origin.timestamp))
 }
 
 async fn advance_to(consumer: &mut Consumer, offset: Offset) -> Result<Option<ConsumedRecord>, ConsumeError> {
