@@ -46,6 +46,7 @@ mod needs;
 mod newer_values;
 mod offset_lists;
 mod operations;
+mod outage_retries;
 mod outages;
 mod partitioners;
 mod principals;
