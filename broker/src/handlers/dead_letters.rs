@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use quire_engine::controller::{Feature, Request, check_topic_name};
+use quire_engine::controller::{Feature, Refusal, Request, check_topic_name};
 use quire_host::metadata_log::ProposeError;
 use quire_protocol::{
     ErrorCode, PartitionIndex, TopicPartition, command, group_name, limits, retry, sentence,
@@ -11,7 +11,7 @@ use quire_shard::error::{RequestError, Result};
 
 use super::access::{self, GroupAction, Operation, Resource};
 use super::caller::Caller;
-use super::share::creation;
+use super::share::{creation, letter_topic};
 use super::{describe, topics};
 use crate::share::letter_batch::FailedRecord;
 
@@ -41,8 +41,8 @@ pub(crate) async fn write(caller: &Caller, failures: PoolFailures) -> Result<(Ar
 }
 
 async fn set_up_and_write(caller: &Caller, failures: PoolFailures) -> Result<(Arc<str>, usize)> {
-    let PoolFailures { group, letter_topic, topic, partition, records } = failures;
-    creation::set_up_pool(caller, &group, letter_topic.as_deref()).await?;
+    let PoolFailures { group, letter_topic: stated, topic, partition, records } = failures;
+    creation::set_up_pool(caller, &group, stated.as_deref()).await?;
 
     let shares = &caller.context.features.shares;
     let name = shares.dead_letters.check_topic(&group)?;
@@ -96,6 +96,16 @@ pub(crate) async fn prepare_retries(
         );
         return Err(RequestError::new(ErrorCode::NotPossible, why));
     }
+    let image = caller.image();
+    if let Some(other) = image.topic_named(&retry::topic_of(&group))
+        && image.retry_topic(&group).is_none()
+        && !letter_topic::awaits_letters(caller, other).await?
+    {
+        return Err(
+            ProposeError::Refused(Refusal::RetryTopicTaken { topic: other.name.clone(), group }).into()
+        );
+    }
+
     if !validate_only {
         topics::propose(
             caller,

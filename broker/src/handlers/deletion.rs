@@ -137,7 +137,7 @@ fn refuse_mixed_copies(name: &str, mixed: &[&Arc<Topic>]) -> Result<()> {
     let Some(first) = mixed.first() else { return Ok(()) };
     let names = Vec::from_iter(mixed.iter().map(|topic| topic.name.to_string()).collect_set());
     let why = sentence!(
-        "the dead letters or retries in {} may have records of {name:?}, and also of other topics; finish them, and purge each such \
+        "the dead letters or retries in {} may have records of {name:?}, and other records too; finish them, and purge each such \
          topic first: {}",
         list_first(&names),
         command!("topic delete {} --purge", first.name)

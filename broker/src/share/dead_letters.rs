@@ -140,7 +140,9 @@ impl DeadLetters {
             config.copies_record && origins.iter().all(|origin| self.may_copy(&image, group, origin));
 
         let known = find_topic(&image, group)?;
-        if is_guarded && !known.is_some_and(|topic| lists_origins(topic, &origins)) {
+        let is_ready =
+            |topic: &Arc<Topic>| lists_origins(topic, &origins) && is_on(&topic.notes.inert, TOPIC_SETTING);
+        if is_guarded && !known.is_some_and(is_ready) {
             metadata
                 .propose(Request::PrepareDeadLetters {
                     group: group.to_owned(),
@@ -250,10 +252,11 @@ fn find_topic<'a>(image: &'a Image, group: &str) -> Result<Option<&'a Arc<Topic>
     }
     let Some(topic) = image.topic_named(&name) else { return Ok(None) };
 
-    // Somebody has created the topic before the first letter, as a subscription of Kafka's consumers does. That letter sets it up.
-    let is_new = image.has_guarded_letters(group) && topic.letter_origins().next().is_none();
+    // The topic can exist before the first letter, as after the subscription of a Kafka consumer. That letter sets it up.
+    let is_guarded = image.has_guarded_letters(group);
+    let is_new = is_guarded && topic.letter_origins().next().is_none();
     let is_allowed =
-        is_on(&topic.notes.inert, TOPIC_SETTING) || (is_new && !topic.has_own_value(TOPIC_SETTING));
+        is_on(&topic.notes.inert, TOPIC_SETTING) || (is_guarded && !topic.has_own_value(TOPIC_SETTING));
     let alter = |setting: &str| command!("topic alter {}", name).flags(&format!("--config {setting}"));
     if !is_allowed {
         let allow = alter(&format!("{TOPIC_SETTING}=true"));

@@ -27,7 +27,7 @@ use crate::coordinator::Coordinators;
 use crate::peers::{failure, request_kind};
 use crate::shutdown::Stopping;
 
-/// A trim follows one check after the check that has allowed it, so that the commits on which it rests are durable.
+/// A trim follows one check after the check that has allowed it, so that it does not rest on a commit that a failover takes back.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// A standby halts if its source deletes records that it lacks, and a restore needs the letters that were outstanding at its point. So
 /// the topics that have such copies keep their finished records as long as the default retention would.

@@ -37,8 +37,7 @@ const OLD_POOL_NAMES: HeaderNames = HeaderNames {
 
 /// The origin of a record in a dead-letter topic, and the reason why it is there. All header values are text.
 ///
-/// The origin is the position at which the group read the record, so that a producer cannot choose it. The letter of a retry has the
-/// origin of the first letter.
+/// The origin is the position at which the group read the record. The letter of a retry has the origin of the first letter.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct DeadLetter {

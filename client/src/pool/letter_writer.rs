@@ -23,6 +23,9 @@ const RETRY_PAUSE: Duration = Duration::from_millis(250);
 const REQUEST_BYTES: usize = 256 * 1024;
 /// The letter of a larger record has no copy. The rest of a request is for earlier records and for the encoding.
 const RECORD_BYTES_MAX: usize = limits::RPC_BYTES_MAX - 2 * REQUEST_BYTES;
+/// A broker also limits the records and headers of a request. A request takes further records while it has fewer than this, and the
+/// letter of a record with more headers has no copy.
+const ITEMS_MAX: usize = limits::RPC_REQUEST_ITEMS_MAX / 3;
 const REQUESTS_AT_ONCE: usize = 4;
 
 /// The group of a pool, and the dead-letter topic that its program has chosen.
@@ -38,6 +41,7 @@ pub(super) struct LetterTarget {
 pub(super) struct DeadLetterWriter {
     /// The topic's name for messages. The brokers may choose another.
     pub topic: Arc<str>,
+    retry_topic: Arc<str>,
     waiting: mpsc::UnboundedSender<WaitingLetter>,
     warnings: Arc<WarningLimit>,
 }
@@ -91,12 +95,13 @@ impl LetterTarget {
             let Some(first) = letters.first() else { return };
 
             let (topic, partition) = (first.record.topic.to_string(), first.record.partition.0);
-            let (mut records, mut bytes) = (Vec::new(), 0);
+            let (mut records, mut bytes, mut items) = (Vec::new(), 0, 0);
             for letter in &letters {
-                if bytes >= REQUEST_BYTES {
+                if bytes >= REQUEST_BYTES || items >= ITEMS_MAX {
                     break;
                 }
                 bytes += record_bytes(&letter.record) + ERROR_BYTES_MAX.min(letter.error.len());
+                items += 1 + letter.record.headers.len();
                 records.push(letter.encode());
             }
 
@@ -115,7 +120,7 @@ impl LetterTarget {
 impl WaitingLetter {
     fn encode(&self) -> FailedRecord {
         let WaitingLetter { record, attempts, error, .. } = self;
-        let is_too_large = record_bytes(record) > RECORD_BYTES_MAX;
+        let is_too_large = record_bytes(record) > RECORD_BYTES_MAX || record.headers.len() > ITEMS_MAX;
         let content = |bytes: &Option<bytes::Bytes>| {
             if is_too_large { None } else { bytes.as_deref().map(<[u8]>::to_vec) }
         };
@@ -145,9 +150,10 @@ impl DeadLetterWriter {
     /// Starts the task, which ends with the last clone.
     pub(super) fn start(target: LetterTarget) -> DeadLetterWriter {
         let topic = target.topic.clone().unwrap_or_else(|| dead_letter::default_topic(&target.group));
+        let retry_topic = retry::topic_of(&target.group).into();
         let (waiting, received) = mpsc::unbounded_channel();
         tokio::spawn(target.run(received));
-        DeadLetterWriter { topic: topic.into(), waiting, warnings: Arc::default() }
+        DeadLetterWriter { topic: topic.into(), retry_topic, waiting, warnings: Arc::default() }
     }
 
     /// Returns once the letter is stored, or the user lacks a permission. An operator can end any other cause while the pool runs, so the
@@ -173,6 +179,8 @@ impl DeadLetterWriter {
             let is_reported = std::mem::replace(&mut has_failed, true);
             let cause = match result {
                 Err(cause) if cause.code() != Some(ErrorCode::NotAuthorized) => cause,
+                // The permission on a retry topic ends with that topic, and the group then revokes its partition.
+                Err(cause) if record.topic == self.retry_topic => cause,
                 result => {
                     pool.update_stats(|stats| stats.dead_letter_error = result.clone().err().map(Into::into));
                     return result;

@@ -112,6 +112,23 @@ async fn every_member_skips_the_exclusive_retries_of_other_groups() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn records_with_more_headers_than_a_request_takes_become_letters() {
+    let broker = TestBroker::with_topic("t", 1).await;
+    let client = broker.client();
+    let producer = client.producer().build();
+    for headers in [20_000].into_iter().chain([100; 400]) {
+        let record = (0..headers).fold(Record::from_value("v"), |record, _| record.with_header("h", ""));
+        drop(producer.enqueue("t", record).await.expect("room"));
+    }
+    producer.close().await.expect("acknowledged");
+
+    let pool = client.consumer().group("g").topics(["t"]).workers(64);
+    let _pool = pool.start(async |_| Err(HandlerError::dead("bad"))).await.expect("it starts");
+    let letters = until_letters(client, "dlq.g", 401).await;
+    assert_eq!(letters.iter().filter(|letter| letter.value.is_some()).count(), 400);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_finished_range_processes_its_retries_when_it_runs_again() {
     let broker = TestBroker::with_topic("t", 1).await;
     let client = broker.client();

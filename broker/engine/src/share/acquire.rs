@@ -3,7 +3,7 @@
 //! A crash fails every record that its member holds, so records that may have caused one are delivered with fewer others:
 //!
 //! - Kafka's clients get Kafka's rule for a record that was under way at a crash. The portions halve with each failure, and the last
-//!   delivery is of one record. A record that its members have only released has crashed nobody.
+//!   delivery is of one record. A record that members have only released is delivered as any other.
 //! - A native member reports its handler's failures, so only lost locks make a record *suspect*. The member holds one suspect of a
 //!   partition at a time, beside its other records. A record that would be given up if it were lost again is delivered alone.
 

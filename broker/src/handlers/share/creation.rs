@@ -55,23 +55,26 @@ pub(crate) async fn set_up_pool(caller: &Caller, group: &str, topic: Option<&str
     check_stated(&caller.image(), group, &stated)
 }
 
-/// Stores whether a share group's workers read its retry topic, unless a user has decided that. After a failure, the group's retries go
-/// where they went before.
-pub(super) async fn store_retry_reading(caller: &Caller, group: &str, is_read: bool) {
+/// Stores whether a share group's workers read its retry topic, unless a user has decided that. A worker of Kafka's clients turns that
+/// off for good, because retries would otherwise wait for a Rust worker that may never return.
+///
+/// After a failure, the group's retries go where they went before.
+pub(super) async fn store_retry_reading(caller: &Caller, group: &str, reads_retries: bool) {
     let image = caller.image();
-    let stored = image.group_overrides(group).get(keys::RETRY_TOPIC);
-    let is_chosen =
-        stored.is_some() && !image.automatic_settings(group).any(|name| name == keys::RETRY_TOPIC);
-    if is_chosen || stored.is_some() == is_read || !image.supports(Feature::RetryTopics) {
-        return;
-    }
+    let stored = image.group_overrides(group).get(keys::RETRY_TOPIC).map(String::as_str);
+    let is_automatic = image.automatic_settings(group).any(|name| name == keys::RETRY_TOPIC);
+    let value = match stored {
+        None if reads_retries => "true",
+        None if caller.protocol == Protocol::Kafka => "false",
+        Some("true") if caller.protocol == Protocol::Kafka && is_automatic => "false",
+        _ => return,
+    };
 
-    let mut wanted = ChangeGroupConfig { group: group.to_owned(), ..ChangeGroupConfig::default() };
-    match is_read {
-        true => wanted.set = [(keys::RETRY_TOPIC.to_owned(), "true".to_owned())].into(),
-        false => wanted.unset = vec![keys::RETRY_TOPIC.to_owned()],
+    if image.supports(Feature::RetryTopics) {
+        let set = [(keys::RETRY_TOPIC.to_owned(), value.to_owned())].into();
+        let wanted = ChangeGroupConfig { group: group.to_owned(), set, ..ChangeGroupConfig::default() };
+        let _ = timeout(OPTIONAL_CHANGE_TIME_MAX, change(caller, wanted)).await;
     }
-    let _ = timeout(OPTIONAL_CHANGE_TIME_MAX, change(caller, wanted)).await;
 }
 
 /// Adds the settings for dead letters and these `defaults`, where the group has no value.

@@ -29,9 +29,9 @@ pub(super) async fn choose(caller: &Caller, image: &Image, group: &str) -> Resul
         if taken.contains(&&name) || name.ends_with(retry::TOPIC_SUFFIX) {
             continue;
         }
-        match image.topic_named(&name) {
-            Some(topic) if !is_set_up_for(caller, image, topic) && !awaits_letters(caller, topic).await? => {}
-            _ => return Ok(name),
+        let Some(topic) = image.topic_named(&name) else { return Ok(name) };
+        if is_set_up_for(caller, image, topic) || awaits_letters(caller, topic).await? {
+            return Ok(name);
         }
     }
     unreachable!("there are more names than topics")
@@ -80,8 +80,8 @@ fn is_set_up_for(caller: &Caller, image: &Image, topic: &Topic) -> bool {
         && (is_left_over || access::is_allowed(image, requester, Operation::Write, resource))
 }
 
-/// Whether a Kafka client has created the topic by its name alone, and nobody has written to it. A reader of the letters does that.
-async fn awaits_letters(caller: &Caller, topic: &Topic) -> Result<bool> {
+/// Whether a Kafka client has created the topic by its name alone, as a subscription does, and the topic has never had a record.
+pub(in crate::handlers) async fn awaits_letters(caller: &Caller, topic: &Topic) -> Result<bool> {
     if !topic.notes.is_auto_created || topic.has_own_value(TOPIC_SETTING) || topic.retry_group().is_some() {
         return Ok(false);
     }

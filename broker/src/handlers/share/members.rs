@@ -77,12 +77,9 @@ async fn subscribe(
     }
     let stated = creation::read_stated(settings.stated).map_err(HeartbeatError::Settings)?;
 
-    let (mut started, mut has_members) = (Default::default(), false);
+    let mut started = Default::default();
     match group.send_raw(Request::Describe { group: name.clone() }).await {
-        Ok(Response::Description(known)) => {
-            started = known.shares.iter().map(|(id, _)| *id).collect_set();
-            has_members = !known.members.is_empty();
-        }
+        Ok(Response::Description(known)) => started = known.shares.iter().map(|(id, _)| *id).collect_set(),
         Err(CoordinatorError::UnknownGroup { .. }) if heartbeat.epoch == Generation::JOIN_EPOCH => {
             heartbeat.validate_join()?;
             creation::set_up(caller, &name, &stated).await.map_err(HeartbeatError::Settings)?;
@@ -93,10 +90,7 @@ async fn subscribe(
     creation::check_stated(&caller.image(), &name, &stated).map_err(HeartbeatError::Settings)?;
 
     let response = consumer_group::heartbeat(caller, heartbeat).await?;
-    // One worker that reads retries is enough.
-    if settings.reads_retries || !has_members {
-        creation::store_retry_reading(caller, &name, settings.reads_retries).await;
-    }
+    creation::store_retry_reading(caller, &name, settings.reads_retries).await;
     if caller.image().group_config(&name).share.offset_reset == OffsetReset::Latest {
         starts::start_at_ends(caller, &group, &topics, &started).await?;
     }

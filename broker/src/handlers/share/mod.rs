@@ -3,7 +3,7 @@
 pub(crate) mod creation;
 mod fetch;
 mod last_delivery;
-mod letter_topic;
+pub(super) mod letter_topic;
 mod members;
 pub(crate) mod offsets;
 pub(crate) mod refused_copies;

@@ -109,22 +109,23 @@ impl Image {
         let all = || self.topics().chain(self.soft_deleted_topics());
         let (gone, kept): (Vec<_>, Vec<_>) =
             all().filter(|topic| *topic.name == *name).partition(|topic| purged.contains(&topic.id));
-        // An origin is a name, so only the time tells a deleted topic's letters from those of a topic that has taken the name.
-        let may_have_copies = |letters: &Topic| {
-            kept.is_empty()
-                || gone
-                    .iter()
-                    .any(|topic| topic.soft_deletion.is_none_or(|it| letters.created_at <= it.deleted_at))
-        };
-        let copies = Vec::from_iter(all().filter(|topic| {
-            !purged.contains(&topic.id)
-                && topic.letter_origins().any(|origin| origin == name)
-                && may_have_copies(topic)
+        let mut copies = Vec::from_iter(all().filter(|topic| {
+            !purged.contains(&topic.id) && topic.letter_origins().any(|origin| origin == name)
         }));
 
+        // An origin is a name. If another topic keeps that name, only the time shows that letters are not those of a purged topic.
+        if !kept.is_empty() {
+            let was_live_at =
+                |topic: &Topic, time| topic.soft_deletion.is_none_or(|deletion| time <= deletion.deleted_at);
+            copies.retain(|letters| gone.iter().any(|topic| was_live_at(topic, letters.created_at)));
+            return PurgedCopies { erased: Vec::new(), mixed: copies };
+        }
+
+        // A topic that a user has made can have records from before its first origin.
+        let has_only_letters = |topic: &Topic| topic.notes.is_auto_created || topic.retry_group().is_some();
         let is_purged = |origin: &str| origin == name || copies.iter().any(|topic| *topic.name == *origin);
         let (erased, mixed) =
-            copies.iter().partition(|topic| kept.is_empty() && topic.letter_origins().all(is_purged));
+            copies.iter().partition(|topic| has_only_letters(topic) && topic.letter_origins().all(is_purged));
         PurgedCopies { erased, mixed }
     }
 

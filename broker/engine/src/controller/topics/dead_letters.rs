@@ -58,7 +58,13 @@ impl Retries<'_> {
         random: &mut dyn Random,
     ) -> Result<Vec<Record>> {
         let name = retry::topic_of(self.group);
-        if let Some(other) = image.topic_named(&name).filter(|_| image.retry_topic(self.group).is_none()) {
+        // A Kafka worker's subscription can have created the topic. The broker has checked that it is empty.
+        let is_taken =
+            |topic: &Topic| !topic.notes.is_auto_created || topic.letter_origins().next().is_some();
+        if let Some(other) = image.topic_named(&name)
+            && image.retry_topic(self.group).is_none()
+            && is_taken(other)
+        {
             return Err(Refusal::RetryTopicTaken { topic: other.name.clone(), group: self.group.to_owned() });
         }
 
@@ -82,19 +88,20 @@ impl GuardedTopic<'_> {
         let mut config = BTreeMap::from([(ORIGINS_SETTING.to_owned(), origins)]);
 
         // A user or a client can have made the topic in advance. It keeps the values that were chosen for it.
+        let is_chosen = |name: &str| existing.is_some_and(|topic| topic.has_own_value(name));
+        if !is_chosen(self.purpose.0) {
+            config.insert(self.purpose.0.to_owned(), self.purpose.1.to_owned());
+        }
         if listed.is_empty() {
             let bytes_max = limits::BATCH_BYTES_MAX.to_string();
             let keeping_all = [
-                self.purpose,
                 ("cleanup.policy", "delete"),
                 ("retention.ms", UNLIMITED),
                 ("retention.bytes", UNLIMITED),
                 // A record of a compressed batch can be larger than the limit of its own topic.
                 ("max.message.bytes", &bytes_max),
             ];
-            let unchosen = keeping_all
-                .into_iter()
-                .filter(|(name, _)| !existing.is_some_and(|topic| topic.has_own_value(name)));
+            let unchosen = keeping_all.into_iter().filter(|(name, _)| !is_chosen(name));
             config.extend(unchosen.map(|(name, value)| (name.to_owned(), value.to_owned())));
         }
 
