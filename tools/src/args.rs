@@ -56,7 +56,7 @@ pub enum Command {
     /// create, list, describe, alter, trim, delete, undelete, reassign, elect
     #[command(subcommand)]
     Topic(topic::TopicCommand),
-    /// list, describe, explain, dismiss, config, reset, pause, resume, delete
+    /// list, describe, explain, dismiss, config, reset, retry, pause, resume, delete
     #[command(subcommand)]
     Group(group::GroupCommand),
     /// list, describe, abort

@@ -239,6 +239,8 @@ impl AssignedPartitions {
         slot: usize,
         share: u64,
     ) -> Fetcher {
+        // The next run repeats the retries of a run that was aborted.
+        let is_retry_topic = *topic.name == retry::topic_of(&self.group);
         Fetcher {
             client: self.consumer.client.clone(),
             topic: Arc::clone(topic),
@@ -246,7 +248,7 @@ impl AssignedPartitions {
             slot,
             buffers: Arc::clone(&self.consumer.buffers),
             end: self.bound_of(topic.partition(partition)).end,
-            isolation: self.reading.isolation,
+            isolation: if is_retry_topic { IsolationLevel::ReadCommitted } else { self.reading.isolation },
             share,
             retry_timeout: self.reading.retry_timeout,
             near: self.reading.rack.clone().map(ReplicaSelector::new),

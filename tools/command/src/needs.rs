@@ -125,39 +125,61 @@ pub async fn find(admin: &Admin, removal: Removal<'_>, records: &[Records]) -> N
 
 /// Like [`find`] for a purge, which also erases the dead letters and the retries of these topics. A deleted topic can be named by its id.
 pub async fn find_for_purge(admin: &Admin, topics: &[String]) -> Needs {
-    let lookup = tokio::time::timeout(LOOKUP_TIME_MAX, find_erased_copies(admin, topics)).await;
+    let lookup = tokio::time::timeout(LOOKUP_TIME_MAX, find_copies(admin, topics)).await;
     let copies = lookup.map_or(Err("a broker does not respond".to_owned()), |found| {
         found.map_err(|error| error.to_string())
     });
 
-    let names = topics.iter().chain(copies.iter().flatten()).collect_set();
+    let names = topics.iter().chain(copies.iter().flat_map(|copies| &copies.erased)).collect_set();
     let records = Vec::from_iter(names.into_iter().map(|topic| Records::all(topic)));
     let mut needs = find(admin, Removal::Deletion, &records).await;
     match copies {
-        Ok(copies) => needs.notes.extend(copies.iter().map(|topic| {
-            format!("the purge also erases {topic}, which has dead letters or retries of these records")
-        })),
+        Ok(Copies { erased, unknown }) => {
+            needs.notes.extend(erased.iter().map(|topic| {
+                format!("the purge also erases {topic}, which has dead letters or retries of these records")
+            }));
+            if !unknown.is_empty() {
+                needs.notes.push(format!(
+                    "the purge leaves the dead-letter topics that list no origins, which may have copies of these records: {}",
+                    unknown.join(", ")
+                ));
+            }
+        }
         Err(why) => needs.add_unchecked(why),
     }
     needs
 }
 
-/// Returns the topics that have only copies of the purged topics. If a topic has other copies too, the brokers refuse the purge.
-async fn find_erased_copies(admin: &Admin, purged: &[String]) -> Result<Vec<String>, quire_client::Error> {
+/// The topics that may have copies of the records of purged topics.
+struct Copies {
+    /// Those that have only such copies. If a topic has other copies too, the brokers refuse the purge.
+    erased: BTreeSet<String>,
+    /// The dead-letter topics that list no origins.
+    unknown: Vec<String>,
+}
+
+async fn find_copies(admin: &Admin, purged: &[String]) -> Result<Copies, quire_client::Error> {
     let (live, deleted) = (admin.describe_all_topics().await?, admin.list_deleted_topics().await?.topics);
-    let mut gone = purged.iter().map(String::as_str).collect_set();
     // The letters of a name also belong to the other topics of that name, which a purge by id leaves.
     let is_last = |name: &str| {
         live.iter().all(|it| it.name != name) && deleted.iter().filter(|it| it.name == name).count() == 1
     };
     let by_id = deleted.iter().filter(|topic| purged.contains(&topic.id.to_string()) && is_last(&topic.name));
-    gone.extend(by_id.map(|topic| topic.name.as_str()));
 
-    let copies =
-        Vec::from_iter(live.iter().filter(|topic| origins_of(topic).any(|origin| gone.contains(origin))));
-    gone.extend(copies.iter().map(|topic| topic.name.as_str()));
-    let erased = copies.into_iter().filter(|topic| origins_of(topic).all(|origin| gone.contains(origin)));
-    Ok(erased.map(|topic| topic.name.clone()).collect())
+    // The brokers purge one topic at a time.
+    let mut erased = BTreeSet::new();
+    for name in purged.iter().chain(by_id.map(|topic| &topic.name)) {
+        let copies = Vec::from_iter(live.iter().filter(|topic| origins_of(topic).any(|it| it == name)));
+        let is_gone = |origin: &str| origin == name || copies.iter().any(|topic| topic.name == origin);
+        erased.extend(copies.iter().filter(|it| origins_of(it).all(is_gone)).map(|it| it.name.clone()));
+    }
+
+    let unknown = live.iter().filter(|topic| {
+        is_dead_letter_topic(topic, |_| true)
+            && origins_of(topic).next().is_none()
+            && !purged.contains(&topic.name)
+    });
+    Ok(Copies { erased, unknown: unknown.map(|topic| topic.name.clone()).collect() })
 }
 
 fn origins_of(topic: &TopicDescription) -> impl Iterator<Item = &str> {
@@ -378,7 +400,7 @@ async fn describe_letters_of(admin: &Admin, removal: Removal<'_>, reader: &mut S
     }))
 }
 
-/// Whether the group's dead letters contain their records. Those of a worker pool always do.
+/// Whether the group's dead letters contain their records. Those of a worker pool do, unless a record is too large for a letter.
 async fn has_copies(admin: &Admin, reader: &Snapshot) -> bool {
     let Some(share) = &reader.share else { return true };
     let settings = admin.group_config(&reader.group.summary.name).await.unwrap_or_default();

@@ -39,7 +39,7 @@ pub(super) async fn start(
     }
 
     let action = action(args);
-    let mut warnings = readers::warn_of_others(&client.admin(), &action, &selection.origins).await;
+    let mut warnings = readers::warn_of_others(client, &action, &selection.origins).await;
     if let (Some(last), Some((_, group))) = (warnings.last_mut(), selection.origins.first()) {
         let retry = quire_command::advice!("group retry {}", group);
         last.push_str(&format!("; to retry the letters only in their group: {retry}"));

@@ -103,6 +103,24 @@ fn a_pools_letters_return_only_to_its_group_with_their_origin() {
 }
 
 #[test]
+fn letters_in_a_topic_that_a_program_has_chosen_are_retried_and_named_by_a_purge() {
+    let dev = Dev::with_partitions("orders", "1");
+    run(&dev, "group reset billing --topic orders --to end");
+    run(&dev, "topic create failed --partitions 1 --config errors.deadletterqueue.group.enable=true");
+    produce(&dev, "failed", [letter("billing", 7, "e")]);
+
+    assert_contains(&notes(&dev, "group retry billing", 0), &["no outstanding dead letters", "--topic"]);
+    assert_contains(&notes(&dev, "group retry billing --topic failed", 0), &["1 dead letter retried"]);
+    assert_eq!(consume(&dev), [7]);
+
+    let purged = notes(&dev, "topic delete orders --purge --yes", 0);
+    assert_contains(
+        &purged,
+        &["also erases dlq.billing.retries", "may have copies of these records: failed"],
+    );
+}
+
+#[test]
 fn a_retry_takes_its_groups_letters_from_all_its_topics() {
     let dev = dev_with_letters([
         letter("other", 0, "e"),

@@ -330,7 +330,9 @@ fn an_operator_gets_all_missing_permissions_before_anything_is_sent() {
     for grant in grants {
         dev.home.stdout(&words(&format!("{grant} --yes")));
     }
-    dev.home.stdout(&replay);
+    // A group that the user cannot see may read the origin.
+    assert_contains(&dev.home.expect_failure(&replay, 1), &["you may not describe every group", "--yes"]);
+    dev.home.stdout(&[&replay[..], &["--yes"]].concat());
     assert_eq!(values(&dev), "a");
 }
 

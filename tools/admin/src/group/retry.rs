@@ -31,6 +31,9 @@ Examples:
 pub struct RetryArgs {
     /// The group that has failed
     group: String,
+    /// Take the letters from this topic, if the group's program has chosen its own dead-letter topic
+    #[arg(long)]
+    topic: Option<String>,
     /// Only dead letters whose error contains this text
     #[arg(long, value_name = "TEXT")]
     error: Option<String>,
@@ -66,6 +69,7 @@ struct RetryJson<'a> {
 pub(super) async fn run(client: &Client, args: &RetryArgs) -> Result<Exit, Failure> {
     let request = Request {
         group: args.group.clone(),
+        topic: args.topic.clone(),
         filter: args.filter.clone(),
         error: args.error.clone(),
         gives_up: args.give_up,
@@ -151,6 +155,11 @@ fn print(
             let is_filtered = args.error.is_some() || !args.filter.is_empty();
             let such = if is_filtered { " that the filters select" } else { "" };
             output::note(&format!("group {} has no outstanding dead letters{such}", one_line(&args.group)));
+            if args.topic.is_none() && plan.topics.is_empty() {
+                output::note(
+                    "note: if its program has chosen a dead-letter topic, name that topic with --topic",
+                );
+            }
         }
         _ => {}
     }

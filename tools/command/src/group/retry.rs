@@ -35,6 +35,8 @@ pub type LetterEnds = BTreeMap<TopicId, BTreeMap<PartitionIndex, Offset>>;
 pub struct Request {
     /// The group that has failed.
     pub group: String,
+    /// The only dead-letter topic to search, such as one that a pool's program has chosen.
+    pub topic: Option<String>,
     /// The conditions on the letters' stored bytes.
     pub filter: FilterArgs,
     /// Only letters whose error contains this text.
@@ -73,7 +75,10 @@ pub async fn plan(client: &Client, request: &Request) -> Result<Plan, Failure> {
         }
         report => report,
     };
-    let (names, mut likely_origins) = find_topics(&admin, group, report.as_ref().ok()).await?;
+    let (names, mut likely_origins) = match &request.topic {
+        Some(topic) => (vec![topic.clone()], BTreeSet::new()),
+        None => find_topics(&admin, group, report.as_ref().ok()).await?,
+    };
     // The letters outlive a group that was deleted, or whose offsets have expired.
     if let Err(error) = &report
         && error.code() == Some(ErrorCode::UnknownGroup)
@@ -115,7 +120,7 @@ pub async fn plan(client: &Client, request: &Request) -> Result<Plan, Failure> {
     }
     let failed =
         plan.topics.iter().flat_map(|(_, selection)| selection.origins.iter().cloned()).collect_set();
-    plan.warnings = readers::warn_of_others(&admin, &plan.action, &failed).await;
+    plan.warnings = readers::warn_of_others(client, &plan.action, &failed).await;
     Ok(plan)
 }
 

@@ -88,8 +88,8 @@ impl Checks {
             partition: letter.partition,
             offset: letter.offset,
             timestamp: retry.timestamp,
-            // Every reader of such a topic must see a key's last record.
-            is_exclusive: self.action == Action::RetryAtOrigin && destination.key_state.is_none(),
+            // Every reader of a topic with a state for each key must see a key's last record.
+            is_exclusive: self.action != Action::SendToOrigin && destination.key_state.is_none(),
         };
         retry.headers.extend(mark.headers());
         if self.is_for_own_topic() {

@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use quire_client::{Admin, GroupDescription, GroupReports};
+use quire_client::acl::{Operation, ResourceType};
+use quire_client::{Admin, Client, GroupDescription, GroupReports};
 use quire_protocol::{CollectBTree, sent_letters};
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -16,9 +17,9 @@ const LISTING_INTERVAL: Duration = Duration::from_millis(100);
 const NAMED_MAX: usize = 10;
 
 /// Returns a warning for each origin that another group reads. `origins` has each topic with each group that has failed on it.
-/// The run needs consent if there is a warning. The brokers do not list a group that the user may not describe.
+/// The run needs consent if there is a warning.
 pub async fn warn_of_others(
-    admin: &Admin,
+    client: &Client,
     action: &Action,
     origins: &BTreeSet<(String, String)>,
 ) -> Vec<String> {
@@ -26,13 +27,21 @@ pub async fn warn_of_others(
         _ if origins.is_empty() => return Vec::new(),
         Action::RetryInOwnTopic(_) | Action::GiveUp => return Vec::new(),
         Action::RetryAtOrigin => {
-            "Rust members skip the retries, unless the topic is compacted or has a key index, but Kafka's clients get the records \
-             again, with the header quire.retry.group"
+            "Rust members skip the retries, unless they are older than release 0.3.0 or the topic is compacted or has a key index, \
+             but Kafka's clients get the records again, with the header quire.retry.group"
         }
         Action::SendToOrigin => "every group gets the records again, with the header quire.retry.group",
     };
 
-    let listed = list_groups(admin).await;
+    let admin = client.admin();
+    let mut listed = list_groups(&admin).await;
+    // The brokers do not list a group that the user may not describe.
+    match admin.check_acl(client.principal(), Operation::Describe, ResourceType::Group, "*").await {
+        Ok(check) if check.is_allowed => {}
+        Ok(_) => listed.unknown.push("you may not describe every group".to_owned()),
+        Err(error) => listed.unknown.push(error.to_string()),
+    }
+
     let groups = Vec::from_iter(listed.reports.iter().map(|report| &report.description));
     let mut warnings = Vec::new();
     for failed in Vec::from_iter(origins).chunk_by(|a, b| a.0 == b.0) {

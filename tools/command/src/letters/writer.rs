@@ -149,5 +149,5 @@ fn explain(topic: &LetterTopic, error: TransactionError) -> Failure {
         TransactionError::Coordinator(error) => error.into(),
         error => Failure::failed(error.to_string()),
     };
-    failure.hint("no letter is lost or sent twice: the next run takes those that are still outstanding")
+    failure.hint("no letter is lost: the next run takes those that are still outstanding")
 }

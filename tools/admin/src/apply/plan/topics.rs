@@ -15,20 +15,21 @@ use quire_protocol::topic_config::{
 };
 
 use super::{Planner, Prune};
-use quire_protocol::dead_letter;
+use quire_protocol::{dead_letter, retry};
 
 use crate::apply::change::{Change, FieldChange, Request};
 use crate::apply::declaration::DeclaredTopic;
 use crate::apply::document::Problem;
 
 /// Brokers and reassignments set these, so a file that lacks them says nothing about them. Protection ends only by an explicit change.
-const NEVER_RESET: [&str; 6] = [
+const NEVER_RESET: [&str; 7] = [
     MIN_IN_SYNC,
     THROTTLED_FOLLOWERS,
     THROTTLED_LEADERS,
     DELETION_PROTECTION,
     dead_letter::TOPIC_SETTING,
     dead_letter::ORIGINS_SETTING,
+    retry::GROUP_SETTING,
 ];
 
 impl Planner<'_> {
