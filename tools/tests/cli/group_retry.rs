@@ -83,8 +83,9 @@ fn a_pools_letters_return_only_to_its_group_with_their_origin() {
             .build(handler)
             .expect("it is valid");
         let is_done = quire_test_support::wait_until("the group is done", async || {
-            let offsets = client.admin().describe_group("billing").await?.offsets;
-            Ok(offsets.iter().any(|it| it.offset.0 == 3).then_some(()))
+            // The group exists only once the pool has joined.
+            let group = client.admin().describe_group("billing").await.ok();
+            Ok(group.filter(|group| group.offsets.iter().any(|it| it.offset.0 == 3)).map(drop))
         });
         pool.run_until(async { is_done.await.expect("it commits") }).await.expect("it stops");
     });

@@ -79,15 +79,18 @@ fn dead_letters_go_back_as_they_were() {
     dev.home.stdout(&words("replay dead --to-origin --key b --header quire.dead.group=billing"));
     assert_eq!(orders(&dev), ["0 b b 5 region=eu", "2 a a 5 region=eu", "2 c c 5 region=eu"]);
 
-    let mark = json!({
-        "region": "eu",
-        "quire.retry.group": "billing",
-        "quire.retry.topic": "orders",
-        "quire.retry.partition": "0",
-        "quire.retry.offset": "7",
-        "quire.retry.timestamp": "5",
-    });
-    assert_eq!(dev.home.json(&words("consume orders --partition 0 --no-follow --json"))[0]["headers"], mark);
+    let headers = [
+        ("region", "eu"),
+        ("quire.retry.group", "billing"),
+        ("quire.retry.topic", "orders"),
+        ("quire.retry.partition", "0"),
+        ("quire.retry.offset", "7"),
+        ("quire.retry.timestamp", "5"),
+    ];
+    assert_eq!(
+        dev.home.json(&words("consume orders --partition 0 --no-follow --json"))[0]["headers"],
+        json!(headers.map(|(key, value)| json!({ "key": key, "value": value })))
+    );
 }
 
 #[test]
@@ -321,7 +324,7 @@ fn an_operator_gets_all_missing_permissions_before_anything_is_sent() {
     dev.home.stdout(&[&words(create)[..], &[path(&profile)]].concat());
     let replay = ["replay", "dead", "--to-origin", "--trust-letters", "--profile", path(&profile)];
     let grants = [
-        "acl add ann member --exact-group dead@sent",
+        "acl add ann read --exact-group dead@sent",
         "acl add ann produce --topic dead",
         "acl add ann write --transactional-id dead@sent",
     ];

@@ -138,8 +138,9 @@ fn registered_records_are_written_found_and_copied() {
     assert!(dump.ends_with(&format!("\"value_decoded\":{ANN},\"value_schema_id\":7}}\n")), "{dump}");
     let edited = dump.replace("\"ann\"", "\"eve\"");
     dev.home.run_with_stdin(&words("produce t -i ndjson"), edited.clone());
-    dev.home
-        .run_with_stdin(&words("produce t -i ndjson --value-schema registry --schema-id-in-header"), edited);
+    // The edited value has the time of the stored one, so nothing shows that it is newer.
+    let encode = "produce t -i ndjson --value-schema registry --schema-id-in-header --overwrite-keys";
+    dev.home.run_with_stdin(&words(encode), edited);
     assert_eq!(run("consume t --from 2 --value-schema none"), "\0\0\0\0\x07\x02\x06ann\n\x02\x06eve\n");
     assert_eq!(run("consume t --field user.name=eve -f %i"), GUID);
 

@@ -59,17 +59,9 @@ impl Grants {
         let (admin, user) = (client.admin(), client.principal());
         let mut hints = Vec::new();
         for (operation, kind, name) in &self.needed {
-            // The role of a member allows a reset too, unless that is denied. So the advice names that role first.
-            let operations: &[Operation] = match (operation, kind) {
-                (Operation::Alter, ResourceType::Group) => &[Operation::Read, Operation::Alter],
-                _ => std::slice::from_ref(operation),
-            };
-            for operation in operations {
-                let check = admin.check_acl(user, *operation, *kind, name).await?;
-                if !check.is_allowed {
-                    hints.push(one_line(&format!("{name}: {}", check.reason)));
-                    break;
-                }
+            let check = admin.check_acl(user, *operation, *kind, name).await?;
+            if !check.is_allowed {
+                hints.push(one_line(&format!("{name}: {}", check.reason)));
             }
             if hints.len() >= LISTED_MAX {
                 break;
