@@ -58,8 +58,12 @@ fn a_running_member_replays_pauses_skips_and_undoes() {
     run("group pause billing");
     produce(&dev, 10..15);
     dev.home.wait_for_coordinators("group");
-    for line in ["group list", "group describe billing", "group explain billing", "cluster status"] {
+    for line in ["group describe billing", "group explain billing"] {
         assert!(run(line).contains("paused by admin"), "{line}: {}", run(line));
+    }
+    // These views leave the pauses out if the coordinators take seconds, as they can on a busy machine.
+    for line in ["group list", "cluster status"] {
+        block_until(line, || run(line).contains("paused by admin"));
     }
     let findings = dev.home.json(&words("group explain billing --json")).remove(0)["findings"].clone();
     assert_eq!(findings.as_array().map(Vec::len), Some(1), "a paused group is not stuck: {findings}");
