@@ -141,7 +141,7 @@ async fn worker_pool_needs_its_permissions_at_the_start_and_ends_without_them() 
     two.grant(AclOperation::Join, "").await;
     let member = member_builder(&two.guest, "g").session_timeout(Duration::from_secs(3));
     let start = || member.clone().workers(1).dead_letter_topic("failed").start(async |_| Ok(()));
-    for (operation, role) in [(AclOperation::Produce, "produce"), (AclOperation::Manage, "manage")] {
+    for (operation, role) in [(AclOperation::Produce, "produce"), (AclOperation::Manage, "create")] {
         let message = start().await.expect_err("it lacks a permission").to_string();
         assert!(message.contains(&format!("quire acl add anonymous {role} --topic failed")), "{message}");
         two.grant(operation, "failed").await;

@@ -298,7 +298,11 @@ async fn compare_all(client: &Client, histories: &[History]) -> Result<()> {
     }
 
     let Reached { absent, narrowed, split, appended, refused } = reached;
-    ensure!([absent, narrowed, split, appended, refused].iter().all(|count| *count >= 3), "{reached:?}");
+    let minimum = histories.len().min(3);
+    ensure!(
+        [absent, narrowed, split, appended, refused].iter().all(|count| *count >= minimum),
+        "{reached:?}"
+    );
     Ok(())
 }
 

@@ -85,7 +85,8 @@ impl GuardedTopic<'_> {
         let existing = image.topic_named(self.name);
         let listed = Vec::from_iter(existing.into_iter().flat_map(|topic| topic.letter_origins()));
         let origins = Vec::from_iter(listed.iter().chain(&self.origins).copied().collect_set()).join(",");
-        let mut config = BTreeMap::from([(ORIGINS_SETTING.to_owned(), origins)]);
+        let mut config = BTreeMap::new();
+        config.insert(ORIGINS_SETTING.to_owned(), origins);
 
         // A user or a client can have made the topic in advance. It keeps the values that were chosen for it.
         let is_chosen = |name: &str| existing.is_some_and(|topic| topic.has_own_value(name));
