@@ -188,7 +188,7 @@ impl DeadLetterWriter {
             };
             if is_reported {
                 if self.warnings.allow(std::time::Instant::now()).is_some() {
-                    tracing::warn!(topic = %self.topic, error = %cause, "a dead letter was not written; its key waits for the next attempt");
+                    tracing::warn!(topic = %self.topic, error = %cause, "a dead letter was not written; its key waits");
                 }
                 pool.update_stats(|stats| stats.dead_letter_error = Some(cause.into()));
             }
