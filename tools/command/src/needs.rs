@@ -40,6 +40,8 @@ pub enum Removal<'a> {
     Deletion,
     /// A reset moves this group past them.
     Skip(&'a GroupReport),
+    /// A reset creates this group after the records.
+    Start(&'a str),
     /// This group loses its offsets, so that its consumers may start after them.
     OffsetDeletion(&'a GroupReport),
 }
@@ -194,9 +196,13 @@ async fn look_up(admin: &Admin, removal: Removal<'_>, records: &[Records], needs
 
     let (reports, is_deleted) = match removal {
         Removal::Skip(group) | Removal::OffsetDeletion(group) => (vec![group.clone()], false),
+        Removal::Start(_) => (Vec::new(), false),
         Removal::Trim | Removal::Cleanup | Removal::Deletion => (list_groups(admin, needs).await, true),
     };
-    let names = reports.iter().map(|report| report.description.summary.name.clone()).collect_set();
+    let mut names = reports.iter().map(|report| report.description.summary.name.clone()).collect_set();
+    if let Removal::Start(group) = removal {
+        names.insert(group.to_owned());
+    }
     let mut readers = snapshot_readers(admin, reports, &topics).await;
     for reader in &readers {
         needs.warnings.extend(records.iter().filter_map(|records| describe_unread(removal, reader, records)));
@@ -212,7 +218,12 @@ async fn look_up(admin: &Admin, removal: Removal<'_>, records: &[Records], needs
         if loses_letters {
             check_letters(admin, records, topic, needs).await;
         }
-        if is_deleted {
+
+        let mut logs = topic.partitions.iter();
+        let skips_retries = matches!(removal, Removal::Skip(_) | Removal::Start(_))
+            && retry_group(topic).is_some_and(|group| names.iter().any(|name| name.trim() == group))
+            && logs.any(|log| records.count_in(log.partition, log.log_start..log.high_watermark) > 0);
+        if is_deleted || skips_retries {
             needs.warnings.extend(describe_unstarted_retries(&readers, topic));
         }
     }
@@ -319,7 +330,7 @@ fn describe_unread(removal: Removal<'_>, reader: &Snapshot, records: &Records) -
     let (group, topic) = (one_line(&reader.group.summary.name), one_line(&records.topic));
     let verb = match removal {
         Removal::Trim | Removal::Cleanup | Removal::Deletion => "would lose",
-        Removal::Skip(_) => "would skip",
+        Removal::Skip(_) | Removal::Start(_) => "would skip",
         Removal::OffsetDeletion(_) => "would lose its offsets, and could then skip",
     };
     let warning = match (unread, unknown) {

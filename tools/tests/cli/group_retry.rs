@@ -249,6 +249,24 @@ fn a_running_group_gets_retries_only_if_a_member_reads_them() {
 }
 
 #[test]
+fn a_retry_needs_consent_if_a_member_reads_another_topic() {
+    let dev = dev_with_letters([letter("billing", 0, "e")]);
+    dev.create_topic("refunds", "1");
+    let _member = dev.home.spawn(&words("consume refunds --group billing"));
+    block_until("the member has joined", || run(&dev, "group list --json").contains(r#""members":1"#));
+    assert_contains(&notes(&dev, "group retry billing", 1), &["does not subscribe to orders", "--yes"]);
+}
+
+#[test]
+fn finished_letters_become_outstanding_again_only_with_consent() {
+    let dev = dev_with_letters([letter("billing", 0, "e")]);
+    // This reader keeps the finished letter in its topic.
+    run(&dev, "group reset audit --topic dlq.billing --to beginning");
+    run(&dev, "group retry billing");
+    assert_contains(&notes(&dev, "group delete dlq.billing@sent", 1), &["outstanding again", "--yes"]);
+}
+
+#[test]
 fn a_share_group_gets_its_retries_at_the_origin_until_a_rust_worker_joins() {
     let dev = Dev::with_partitions("orders", "1");
     dev.home.run_with_stdin(&words("produce orders"), "0\n1\n");
@@ -303,7 +321,15 @@ fn retries_are_deleted_or_skipped_only_with_consent() {
     let dev = dev_with_letters([letter("billing", 0, "first"), letter("billing", 1, "second")]);
     let expect_question =
         |line: &str, warning: &str| assert_contains(&notes(&dev, line, 1), &[warning, "--yes"]);
+    expect_question(
+        "group reset dlq.billing@sent --topic dlq.billing --to end",
+        "2 outstanding dead letters",
+    );
     run(&dev, "group retry billing --error first");
+    expect_question(
+        "group reset billing --topic dlq.billing.retries --to end",
+        "group billing would lose retries",
+    );
     expect_question("topic delete dlq.billing.retries", "warning: group billing would lose retries");
     expect_question("group delete billing", "warning: group billing has not started to read its retries");
     expect_question("topic delete orders --purge", "warning: 1 outstanding dead letter of dlq.billing");

@@ -125,7 +125,7 @@ fn outstanding_dead_letters_need_their_topic_and_their_origin() {
     dev.home.run_with_stdin(&words("produce billing.dead"), numbered(0..5));
     expect_question(&dev, "topic delete billing.dead", "5 outstanding dead letters of billing.dead");
 
-    notes(&dev, "group reset billing.dead@sent --topic billing.dead --to 2");
+    notes(&dev, "group reset billing.dead@sent --topic billing.dead --to 2 --yes");
     expect_question(&dev, "topic trim billing.dead --before 4", "2 outstanding dead letters");
     expect_question(&dev, "group reset billing.dead@sent --to end", "3 outstanding dead letters");
     notes(&dev, "group reset billing --to end --yes");

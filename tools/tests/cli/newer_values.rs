@@ -124,7 +124,10 @@ fn a_dump_of_a_key_in_two_partitions_ends_with_its_newest_value() {
         )
     };
     let dump = String::from_iter([(0, "new", 2000), (1, "old", 1000)].map(line));
-    dev.home.run_with_stdin(&words("produce t --input ndjson"), dump);
+    let file = dev.home.file("dump.json", &dump);
+    let (_, notes) =
+        dev.home.output(&["produce", "t", "--input", "ndjson", "--file", crate::support::path(&file)], 0);
+    assert!(notes.contains("left out 1 record that the dump lists after newer values"), "{notes}");
     assert_eq!(contents(&dev, "t"), "k=new,");
 }
 

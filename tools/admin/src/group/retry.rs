@@ -154,7 +154,11 @@ fn print(
         Ok(true) if plan.count() == 0 => {
             let is_filtered = args.error.is_some() || !args.filter.is_empty();
             let such = if is_filtered { " that the filters select" } else { "" };
-            output::note(&format!("group {} has no outstanding dead letters{such}", one_line(&args.group)));
+            let place = args.topic.as_ref().map_or(String::new(), |topic| format!(" in {}", one_line(topic)));
+            output::note(&format!(
+                "group {} has no outstanding dead letters{place}{such}",
+                one_line(&args.group)
+            ));
             if args.topic.is_none() && plan.topics.is_empty() {
                 output::note(
                     "note: if its program has chosen a dead-letter topic, name that topic with --topic",

@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 
 use quire_client::{Client, TopicId};
-use quire_protocol::{CollectBTree, retry};
+use quire_protocol::{CollectBTree, retry, sent_letters};
 
 use super::{away, delete_failure, group_failure, outstanding};
 use crate::advice;
 use crate::failure::Failure;
+use crate::letters::topic::LetterTopic;
 use crate::needs::{self, Needs, Records, Removal};
 use crate::output::one_line;
 
@@ -61,6 +62,14 @@ impl GroupDeletion {
         if is_whole && outstanding::has_unstarted_retries(&admin, description).await {
             let (group, topic) = (one_line(group), retry::topic_of(group));
             needs.warnings.push(format!("group {group} has not started to read its retries in {topic}"));
+        }
+        if let Some(letters) = sent_letters::topic_of(group)
+            && topics.values().any(|topic| topic == letters)
+            && LetterTopic::read(client, letters).await.is_ok_and(|topic| topic.has_finished_letters())
+        {
+            needs.warnings.push(format!(
+                "the finished dead letters of {letters} would be outstanding again, and a retry would repeat them"
+            ));
         }
         if report.losses.iter().any(|loss| is_whole || topics.contains_key(&loss.id.topic)) {
             let explain = advice!("group explain {}", group);

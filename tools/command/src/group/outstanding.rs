@@ -102,6 +102,8 @@ pub async fn has_unstarted_retries(admin: &Admin, group: &GroupDescription) -> b
 
 async fn of_name(admin: &Admin, name: &str, is_configured: bool) -> Option<OutstandingLetters> {
     match admin.describe_topic_at_leaders(name).await {
+        // The retry topic of the group `a` has the default name for the letters of the group `a.retries`.
+        Ok(topic) if retry_group(&topic).is_some() => None,
         Ok(topic) => OutstandingLetters::of_topic(admin, &topic).await,
         // The topic may be created only for the first letter.
         Err(error) if error.code() == Some(ErrorCode::UnknownTopic) => None,

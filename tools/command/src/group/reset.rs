@@ -320,8 +320,8 @@ pub async fn plan(client: &Client, request: &Request) -> Result<Plan, Failure> {
     }
     if let Some(report) = &report {
         check_own_offsets(report, &mut plan)?;
-        warn_of_skipped_records(client, report, &mut plan).await;
     }
+    warn_of_skipped_records(client, &request.group, report.as_ref(), &mut plan).await;
     if let Some(share) = &share {
         note_records_in_flight(share, &mut plan);
     } else if request.is_live && !plan.is_empty() {
@@ -346,7 +346,12 @@ fn check_own_offsets(report: &GroupReport, plan: &mut Plan) -> Result<(), Failur
     Ok(())
 }
 
-async fn warn_of_skipped_records(client: &Client, report: &GroupReport, plan: &mut Plan) {
+async fn warn_of_skipped_records(
+    client: &Client,
+    group: &str,
+    report: Option<&GroupReport>,
+    plan: &mut Plan,
+) {
     let skipped = Vec::from_iter(plan.changes.chunk_by(|a, b| a.topic == b.topic).map(|changes| {
         let ranges =
             changes.iter().map(|change| (change.id.partition, change.from.unwrap_or_default()..change.to));
@@ -360,8 +365,17 @@ async fn warn_of_skipped_records(client: &Client, report: &GroupReport, plan: &m
     }));
 
     let admin = client.admin();
-    for (removal, records) in [(Removal::Skip(report), skipped), (Removal::OffsetDeletion(report), forgotten)]
-    {
+    let removals = match report {
+        Some(report) => vec![(Removal::Skip(report), skipped), (Removal::OffsetDeletion(report), forgotten)],
+        // A new group loses nothing, except the letters and the retries that already wait for it.
+        None if plan.changes.iter().any(|it| it.topic == retry::topic_of(group))
+            || sent_letters::topic_of(group).is_some() =>
+        {
+            vec![(Removal::Start(group), skipped)]
+        }
+        None => Vec::new(),
+    };
+    for (removal, records) in removals {
         let needs = needs::find(&admin, removal, &records).await;
         plan.has_side_effects |= !needs.warnings.is_empty();
         plan.notes.extend(needs.lines());

@@ -55,7 +55,7 @@ pub struct Plan {
     pub action: Action,
     /// The group's dead-letter topics that exist, each with its selected letters.
     pub topics: Vec<(LetterTopic, Selection)>,
-    /// The other groups that would get the records again. The retry needs consent if there are any.
+    /// The other groups or members that would get the records. The retry needs consent if there are any.
     pub warnings: Vec<String>,
     /// Sentences about the way of the retries.
     pub notes: Vec<String>,
@@ -114,13 +114,20 @@ pub async fn plan(client: &Client, request: &Request) -> Result<Plan, Failure> {
     }
     grants.check(client).await?;
 
+    if plan.action == Action::RetryAtOrigin {
+        plan.notes.push(format!(
+            "the retries go to their origin, because the group's {} is off",
+            retry::ENABLE_SETTING
+        ));
+    }
     if matches!(plan.action, Action::RetryInOwnTopic(_)) && !origins.is_empty() {
+        plan.warnings.extend(report.as_ref().and_then(|report| warn_of_other_members(report, &origins)));
         admin.prepare_retries(group, origins, true).await?;
         plan.notes.extend(describe_wait(group, report.as_ref()));
     }
     let failed =
         plan.topics.iter().flat_map(|(_, selection)| selection.origins.iter().cloned()).collect_set();
-    plan.warnings = readers::warn_of_others(client, &plan.action, &failed).await;
+    plan.warnings.extend(readers::warn_of_others(client, &plan.action, &failed).await);
     Ok(plan)
 }
 
@@ -188,7 +195,7 @@ impl Plan {
             .hint("only Rust's worker pools and share workers of release 0.3.0 or later read it: upgrade the program")
             .hint(format!(
                 "its user must be allowed to consume every topic in {ORIGINS_SETTING}: {}",
-                advice!("topic describe {}", topic)
+                advice!("topic describe {} --settings", topic)
             ))
             .hint(other_way)
     }
@@ -264,8 +271,8 @@ async fn choose_action(admin: &Admin, request: &Request, is_share_group: bool) -
     }
     let reads_retry_topic = !is_share_group
         || match admin.group_config(&request.group).await {
-            // The check of the permissions reports this.
-            Err(error) if error.code() == Some(ErrorCode::NotAuthorized) => false,
+            // The check of the permissions reports this. It then advises no permission to write to the origins.
+            Err(error) if error.code() == Some(ErrorCode::NotAuthorized) => true,
             settings => settings?.iter().any(|it| it.name == retry::ENABLE_SETTING && it.value == "true"),
         };
     Ok(if reads_retry_topic { Action::RetryInOwnTopic(request.group.clone()) } else { Action::RetryAtOrigin })
@@ -276,6 +283,18 @@ fn origins_of(report: &GroupReport) -> Vec<String> {
     let topics = group.summary.topics.iter().chain(group.offsets.iter().map(|offset| &offset.topic));
     let own = retry::topic_of(&group.summary.name);
     Vec::from_iter(topics.filter(|topic| !topic.is_empty() && **topic != own).cloned())
+}
+
+/// Any member can get a retry, so a handler may get a record of a topic that it was not written for.
+fn warn_of_other_members(report: &GroupReport, origins: &[String]) -> Option<String> {
+    let group = &report.description;
+    let origin =
+        origins.iter().find(|origin| group.members.iter().any(|member| !member.topics.contains(origin)))?;
+    Some(format!(
+        "a member of group {} does not subscribe to {}, and can get its retries",
+        one_line(&group.summary.name),
+        one_line(origin)
+    ))
 }
 
 fn describe_wait(group: &str, report: Option<&GroupReport>) -> Option<String> {

@@ -120,7 +120,7 @@ impl LetterTopic {
     }
 
     /// Returns whether the topic still has a finished letter.
-    pub(super) fn has_finished_letters(&self) -> bool {
+    pub(crate) fn has_finished_letters(&self) -> bool {
         !self.start_offsets().is_empty()
     }
 

@@ -45,6 +45,8 @@ pub struct NewerValues {
     /// The digest of each record's key and id. Only a load that sends its records once collects them.
     ids: Option<HashSet<u64>>,
     left_out: u64,
+    /// How many of those records a dump lists after a newer value of their key.
+    out_of_order: u64,
 }
 
 struct LastValue {
@@ -103,6 +105,7 @@ impl NewerValues {
             loaded: HashMap::new(),
             ids: None,
             left_out: 0,
+            out_of_order: 0,
         }))
     }
 
@@ -182,6 +185,7 @@ impl NewerValues {
             .is_some_and(|(other, loaded_at)| *other != partition && *loaded_at > time)
         {
             self.left_out += 1;
+            self.out_of_order += 1;
             return Ok(true);
         }
         self.loaded.insert(key.to_vec(), (partition, time));
@@ -195,14 +199,23 @@ impl NewerValues {
 
     /// Says how many records were left out, if any were.
     pub fn describe_left_out(&self) -> Option<String> {
-        (self.left_out > 0).then(|| {
-            format!(
+        let mut sentences = Vec::new();
+        if self.left_out > self.out_of_order {
+            sentences.push(format!(
                 "left out {}, because \"{}\" has newer values of their keys; {} writes such records too",
-                counted(self.left_out, "record"),
+                counted(self.left_out - self.out_of_order, "record"),
                 one_line(&self.topic),
                 self.overwrite_option()
-            )
-        })
+            ));
+        }
+        if self.out_of_order > 0 {
+            sentences.push(format!(
+                "left out {} that the dump lists after newer values of their keys in other partitions; \
+                 to load all records, sort the dump by timestamp, and load it into a new topic",
+                counted(self.out_of_order, "record")
+            ));
+        }
+        (!sentences.is_empty()).then(|| sentences.join("; "))
     }
 
     fn outdates(&mut self, key: &[u8], order: impl FnOnce(&LastValue) -> Order) -> bool {

@@ -49,7 +49,7 @@ pub(super) fn check_unread_retries(now: &Snapshot, findings: &mut Vec<Finding>) 
             format!("retries wait in {topic}, and no member reads that topic"),
             format!(
                 "start a pool or a worker of release 0.3.0 or later, whose user may consume all of its dead.letter.origins: {}",
-                advice!("topic describe {}", topic)
+                advice!("topic describe {} --settings", topic)
             ),
         );
     }
