@@ -195,6 +195,11 @@ fn watch_in(image: &Image, id: TopicPartition) -> Option<KeyWatch> {
     let Some(topic) = image.topic(id.topic).filter(|topic| topic.partitions.len() > 1) else {
         return Some(KeyWatch::Nothing);
     };
+    // The controller stores no report about a mirror, so a batch must not wait for one before it is refused.
+    if !topic.may_have_key_layout() {
+        return None;
+    }
+
     let mut check = start_check(topic, id.partition)?;
     check.layout.hashes = check.layout.hashes.union(topic.keys.as_ref()?.retiring);
     Some(match check.layout.hashes.is_empty() {
