@@ -101,6 +101,9 @@ fn a_pools_letters_return_only_to_its_group_with_their_origin() {
     assert_eq!(run(&dev, "consume orders --group ledger --no-follow"), "");
     assert_eq!(findings(&dev, "billing"), [""; 0]);
     assert!(notes(&dev, "group retry billing", 0).contains("has no outstanding dead letters"));
+
+    let purged = notes(&dev, "topic delete orders --purge --yes", 0);
+    assert_contains(&purged, &["topic dlq.billing had its", "topic dlq.billing.retries had its"]);
 }
 
 #[test]
@@ -347,6 +350,11 @@ fn retries_are_deleted_or_skipped_only_with_consent() {
     run(&dev, "group reset billing --to beginning");
     assert_eq!(consume(&dev), [0; 0]);
 
-    let purged = notes(&dev, "topic delete orders --purge", 0);
-    assert_contains(&purged, &["topic dlq.billing had its", "topic dlq.billing.retries had its"]);
+    // This test has made the dead-letter topic, so that topic may have other records.
+    assert_contains(
+        &notes(&dev, "topic delete orders --purge", 1),
+        &["quire topic delete dlq.billing --purge"],
+    );
+    run(&dev, "topic delete dlq.billing --purge");
+    assert_contains(&notes(&dev, "topic delete orders --purge", 0), &["topic dlq.billing.retries had its"]);
 }

@@ -18,7 +18,7 @@ Events
   get          read the last record of one key, or its history
   replay       play history again: as recorded, N times faster, or flat out
   topic        create, list, describe, alter, trim, delete, undelete, reassign, elect
-  group        list, describe, explain, dismiss, config, reset, pause, resume, delete
+  group        list, describe, explain, dismiss, config, reset, retry, pause, resume, delete
   transaction  list, describe, abort
 
 Operations
