@@ -9,6 +9,7 @@ use quire_client::{
     Acl, AclOperation, Attempt, Client, Condition, ConsumeError, Error, ErrorCode, GroupConsumer, Groups,
     HandlerError, KeyHash, NewTopic, Offset, Partitioner, Profile, Record, SendIfError,
 };
+use quire_test_support::wait_within;
 use tempfile::TempDir;
 use tokio::time::timeout;
 
@@ -165,6 +166,13 @@ async fn a_pools_letters_and_retries_need_no_grant_and_show_no_record_to_others(
     until_stats(&pool, "the letter is stored", |stats| stats.dead == 1).await;
     send_retry(&two.admin, "g", Offset(0), "again").await;
     until_stats(&pool, "the retry is done", |stats| stats.processed == 1).await;
+
+    // A commit for a purged topic would fail.
+    wait_within(TIMEOUT, "the retry is committed", async || {
+        let offsets = two.admin.admin().describe_group("g").await.ok()?.offsets;
+        offsets.iter().any(|it| it.topic == "dlq.g.retries" && it.offset == Offset(1)).then_some(())
+    })
+    .await;
 
     // The member's permission ends with the retry topic.
     two.admin.admin().purge_topic("dlq.g.retries").await.expect("purged");
