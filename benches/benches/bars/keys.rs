@@ -1,4 +1,4 @@
-//! What ids and the leader's check of keys cost, each against the same load without them.
+//! Measures the cost of `send_once` and of the leader's check of keys, each against the same load without it.
 
 use std::time::{Duration, Instant};
 

@@ -23,7 +23,7 @@ pub(super) struct SourcePosition {
     offset: u64,
 }
 
-/// What confirms the content of a retry.
+/// The evidence that a retry has the content of its original record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Evidence {
     /// The letter's writer is trusted.
