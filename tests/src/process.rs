@@ -49,7 +49,7 @@ impl FailingSyncs {
     /// # Errors
     /// If strace cannot start.
     pub fn fail_next(process: u32) -> Result<FailingSyncs> {
-        FailingSyncs::attach_strace(process, "error=EIO:when=1")
+        FailingSyncs::attach_strace(process, "fdatasync", "error=EIO:when=1")
     }
 
     /// Delays each sync by `seconds`.
@@ -57,13 +57,21 @@ impl FailingSyncs {
     /// # Errors
     /// As [`FailingSyncs::fail_next`].
     pub fn delay_each(process: u32, seconds: u32) -> Result<FailingSyncs> {
-        FailingSyncs::attach_strace(process, &format!("delay_enter={seconds}s"))
+        FailingSyncs::attach_strace(process, "fdatasync", &format!("delay_enter={seconds}s"))
     }
 
-    fn attach_strace(process: u32, what: &str) -> Result<FailingSyncs> {
+    /// Blocks every sync and every write to a log, as a frozen file system does.
+    ///
+    /// # Errors
+    /// As [`FailingSyncs::fail_next`].
+    pub fn freeze(process: u32) -> Result<FailingSyncs> {
+        FailingSyncs::attach_strace(process, "fdatasync,fsync,pwritev,pwritev2", "delay_enter=600s")
+    }
+
+    fn attach_strace(process: u32, calls: &str, what: &str) -> Result<FailingSyncs> {
         let tracer = Command::new("strace")
-            .args(["-f", "-qq", "-o", "/dev/null", "-e", "trace=fdatasync"])
-            .args(["-e", &format!("inject=fdatasync:{what}"), "-p", &process.to_string()])
+            .args(["-f", "-qq", "-o", "/dev/null", "-e", &format!("trace={calls}")])
+            .args(["-e", &format!("inject={calls}:{what}"), "-p", &process.to_string()])
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .spawn()?;

@@ -58,7 +58,7 @@ pub fn run(cli: Cli) -> Exit {
         Command::Log(command) => log::run(&command),
         command => {
             output::set_verbose(cli.common.verbose > 0);
-            block_on(dispatch(&cli.common.choice, command))
+            block_on(runs_broker(&command), dispatch(&cli.common.choice, command))
         }
     };
     let exit = outcome.unwrap_or_else(|failure| {
@@ -115,12 +115,30 @@ async fn dispatch(choice: &ClusterChoice, command: Command) -> Result<Exit, Fail
     }
 }
 
-fn block_on(work: impl Future<Output = Result<Exit, Failure>>) -> Result<Exit, Failure> {
+fn runs_broker(command: &Command) -> bool {
+    matches!(
+        command,
+        Command::Broker(_)
+            | Command::Dev(_)
+            | Command::Demo(_)
+            | Command::Bench(bench::BenchCommand::Serve(_))
+    )
+}
+
+fn block_on(
+    has_spare_thread: bool,
+    work: impl Future<Output = Result<Exit, Failure>>,
+) -> Result<Exit, Failure> {
+    let thread_error = |error| Failure::failed(format!("cannot start worker threads: {error}"));
     let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(network_threads())
+        .worker_threads(network_threads() + usize::from(has_spare_thread))
         .enable_all()
         .build()
-        .map_err(|error| Failure::failed(format!("cannot start worker threads: {error}")))?;
+        .map_err(thread_error)?;
+    if has_spare_thread {
+        quire_base::spare_thread::reserve(runtime.handle()).map_err(thread_error)?;
+    }
+
     let outcome = runtime.block_on(work);
     // A read of standard input cannot be cancelled, so exit without waiting for it.
     runtime.shutdown_background();

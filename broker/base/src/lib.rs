@@ -15,6 +15,7 @@ pub mod offload;
 pub mod random;
 #[cfg(target_os = "linux")]
 pub mod socket_owner;
+pub mod spare_thread;
 pub mod tasks;
 pub mod tcp;
 pub mod threads;

@@ -82,6 +82,10 @@ impl HeartbeatHandle {
         self.shared.health.set(health).expect("the shards are started once");
     }
 
+    pub(super) fn is_disk_hung(&self) -> bool {
+        self.shared.health.get().is_some_and(|health| health.is_hung())
+    }
+
     pub(super) fn slowness(&self) -> Option<Slowness> {
         *lock(&self.shared.slowness)
     }
@@ -97,8 +101,9 @@ impl HeartbeatHandle {
         self.shared.wants_drain.subscribe()
     }
 
-    /// Watches whether the broker has a session. It ends when no heartbeat was accepted within the session timeout, and resumes only
-    /// once the metadata have caught up. It changes between heartbeats, so it can be late; [`Self::lease_status`] is exact.
+    /// Watches whether the broker has a session. It ends when no heartbeat was accepted within the session timeout, or when the metadata
+    /// fall behind while the disk hangs. It resumes only once the metadata have caught up. It changes between heartbeats, so it can be
+    /// late; [`Self::lease_status`] is exact.
     pub(super) fn watch_session(&self) -> watch::Receiver<bool> {
         self.shared.has_session.subscribe()
     }
@@ -188,9 +193,12 @@ pub(super) async fn run(heartbeats: Heartbeats, handle: HeartbeatHandle) {
             *shown = schedule.status();
             is_news
         });
+        let lease = handle.lease_status(&heartbeats.metadata);
+        // A hung disk can stop the metadata log, and the broker then never learns of its successors.
+        let is_metadata_stuck = lease == LeaseStatus::Behind && handle.is_disk_hung();
         let is_changed = match has_expired {
-            true => handle.lease_status(&heartbeats.metadata) == LeaseStatus::Current,
-            false => schedule.has_expired(now()),
+            true => lease == LeaseStatus::Current,
+            false => schedule.has_expired(now()) || is_metadata_stuck,
         };
         if is_changed {
             has_expired = !has_expired;
@@ -198,6 +206,9 @@ pub(super) async fn run(heartbeats: Heartbeats, handle: HeartbeatHandle) {
             handle.shared.expired_at.send_replace(has_expired.then(Instant::now));
             match has_expired {
                 _ if handle.is_removed() => {}
+                true if is_metadata_stuck => {
+                    tracing::warn!("this broker gets no metadata while its disk hangs")
+                }
                 true => tracing::warn!(
                     session = ?heartbeats.session,
                     "no heartbeat of this broker is answered: it may be fenced; it still serves the records that it has"

@@ -81,7 +81,8 @@ async fn poll_peers(view: &ClusterView) {
             found.into_iter().filter_map(|(id, probe)| Some((id, now + probe.without_controller_for?))),
         );
         valid_until.retain(|_, until| *until > now);
-        if view.has_lost_controller() {
+        // A broker whose disk hangs does not wait for an election, because its own heartbeats have asked for other leaders.
+        if view.has_lost_controller() || view.heartbeat.is_disk_hung() {
             let without_controller = valid_until.keys().copied().chain([view.broker]).collect_set();
             publish_isolation(view, Isolation::detect(&view.metadata.quorum().voters, without_controller));
             view.has_checked_isolation.store(true, Ordering::Release);

@@ -49,6 +49,10 @@ impl ClusterView {
         self.heartbeat.expired_for() > 7 * self.metadata.timing().election_max
     }
 
+    pub(crate) fn is_disk_hung(&self) -> bool {
+        self.heartbeat.is_disk_hung()
+    }
+
     /// Whether the metadata have every change that is older than one session, and the controller has not timed this broker out.
     pub(crate) fn has_current_metadata(&self) -> bool {
         self.heartbeat.lease_status(&self.metadata) == LeaseStatus::Current
@@ -89,6 +93,10 @@ impl ClusterView {
 
     /// Reports a lost controller, with the age of this broker's metadata.
     pub(crate) fn quorum_finding(&self) -> Option<Finding> {
+        // The status names the disk, which is the cause.
+        if self.is_disk_hung() {
+            return None;
+        }
         if self.has_lost_controller() && self.is_unreachable.load(Ordering::Relaxed) {
             return Some(Finding {
                 summary: format!("broker {} cannot be reached at its peer address", self.broker),

@@ -363,7 +363,7 @@ PROGRAMS = [
         "unconfigured",
         "librdkafka 2.16, Apache's kafka-clients 4.4.0, sarama 1.63.0, aiokafka 0.15.0 and the Rust client, with their defaults",
         "lose and skip no acknowledged record through deployments with quiet partitions and new topics, "
-        "cut links, kills and stops of the whole cluster",
+        "hung disks, cut links, kills and stops of the whole cluster",
         unconfigured.install,
         unconfigured.keep_records,
         unconfigured.NoBrokers,

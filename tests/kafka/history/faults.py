@@ -6,7 +6,7 @@ import time
 from collections.abc import Iterator, Sequence
 from random import Random
 
-from harness.processes import Process, wait_for
+from harness.processes import Process, kill, start, wait_for
 
 from .hosts import CLIENTS, HOSTS, Hosts, address
 from .model import INTERNAL_TOPICS, PARTITIONS
@@ -149,6 +149,18 @@ class Faults:
         self.cluster.drop_packets(host, match, chain)
         yield f"host {host}"
         self.cluster.repair_network()
+
+
+def hang_disk(cluster: Hosts, host: int) -> Fault:
+    """Blocks the broker's syncs and its writes to logs, as a frozen file system does."""
+    calls = "fdatasync,fsync,pwritev,pwritev2"
+    command = ["strace", "-fqq", "-o", "/dev/null", "-e", f"trace={calls}", "-e", f"inject={calls}:delay_enter=600s"]
+    tracer = start([*command, "-p", cluster.processes[host].pid], cluster.folder / "strace.log")
+    try:
+        yield f"host {host}"
+        assert tracer.poll() is None, "strace cannot trace the broker"
+    finally:
+        kill(tracer)
 
 
 def suspend(process: Process, name: str) -> Fault:

@@ -20,7 +20,7 @@ from harness.quire import binary
 from harness.records import Record
 
 from . import deployments
-from .faults import Fault, Faults
+from .faults import Fault, Faults, hang_disk
 from .hosts import HOSTS, Hosts
 
 LIBRARIES = ["confluent-kafka", "java", "sarama", "aiokafka"]
@@ -31,6 +31,10 @@ SEND_INTERVAL_SECONDS = 0.05
 FAULT_SECONDS = 10
 # A member that failed keeps its partitions for its session, which is 45 seconds by default.
 CATCH_UP_SECONDS_MAX = 180
+# Below the libraries' request timeouts, so that only the brokers can have moved the clients.
+HUNG_DISK_PAUSE_SECONDS_MAX = 25
+# So many keys reach every partition.
+PROBE_RECORDS = 20
 
 
 class DefaultHosts(Hosts):
@@ -154,6 +158,8 @@ def run(cluster: Hosts, random: Random) -> None:
             for one in applications:
                 wait_for(f"the first commits of {one.topic}", one.has_committed)
             firsts = [next(one.numbers) for one in applications]
+            for is_controller in (False, True):
+                suffer_hung_disk(cluster, applications, is_controller=is_controller)
             for name, fault in schedule(Faults(cluster, random, {})):
                 suffer(cluster, name, fault, applications)
 
@@ -203,12 +209,38 @@ def schedule(faults: Faults) -> list[tuple[str, Fault]]:
     ]
 
 
+def suffer_hung_disk(cluster: Hosts, applications: list[Application], *, is_controller: bool) -> None:
+    """Every producer and every member must continue while the disk hangs. A controller's disk also stops its metadata."""
+    (status,) = cluster.json("cluster", "status")
+    host = next(host for host in HOSTS if (cluster.ids[host] == status["controller"]) == is_controller)
+    for description in hang_disk(cluster, host):
+        print(f"hung disk: {description}, {'the' if is_controller else 'not the'} controller", flush=True)
+        began = time.monotonic()
+        time.sleep(1)
+        with ThreadPoolExecutor(len(applications)) as pool:
+            list(pool.map(wait_for_new_records, applications, itertools.repeat(began)))
+    recover(cluster, applications)
+
+
+def wait_for_new_records(application: Application, since: float) -> None:
+    first = next(application.numbers) + 1
+    numbers = set(range(first, first + PROBE_RECORDS))
+    while not numbers <= application.acknowledged() & application.received():
+        missing = f"{sorted(numbers - application.acknowledged())} unacknowledged, {sorted(numbers - application.received())} unread"
+        assert time.monotonic() < since + HUNG_DISK_PAUSE_SECONDS_MAX, f"{application.topic} does not continue: {missing}"
+        time.sleep(0.2)
+    print(f"{application.topic}: continues after {time.monotonic() - since:.1f} s", flush=True)
+
+
 def suffer(cluster: Hosts, name: str, fault: Fault, applications: list[Application]) -> None:
-    """Returns once every producer has recovered, so that the next fault meets its traffic."""
     for description in fault:
         print(f"{name}: {description}", flush=True)
         time.sleep(FAULT_SECONDS)
+    recover(cluster, applications)
 
+
+def recover(cluster: Hosts, applications: list[Application]) -> None:
+    """Returns once every producer has recovered, so that the next fault meets its traffic."""
     wait_for("a whole cluster", cluster.is_ready)
     # Every broker leads a partition of every topic again.
     for one in applications:

@@ -19,7 +19,7 @@ class NoBrokers(Quire):
 
 
 def install() -> list[object]:
-    installs.need("unshare", "ip", "nft")
+    installs.need("unshare", "ip", "nft", "strace")
     unconfigured.install()
     return [sys.executable, installs.HERE / "disrupt", "--unconfigured"]
 

@@ -118,12 +118,23 @@ async fn a_leader_with_a_full_disk_hands_over() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow; needs strace"]
-async fn a_leader_with_a_hung_disk_hands_over() -> Result<()> {
+async fn a_leader_with_hung_syncs_hands_over() -> Result<()> {
+    hand_over_with_hung_disk(|process| FailingSyncs::delay_each(process, 30)).await
+}
+
+/// Appends block too, so the shard applies no metadata.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow; needs strace"]
+async fn a_leader_with_a_frozen_disk_hands_over() -> Result<()> {
+    hand_over_with_hung_disk(FailingSyncs::freeze).await
+}
+
+async fn hand_over_with_hung_disk(hang: impl FnOnce(u32) -> Result<FailingSyncs>) -> Result<()> {
     require_strace()?;
     let folder = tempfile::tempdir()?;
     let mut scenario = start_loaded(folder.path(), |_| {}).await?;
     let process = scenario.cluster.node(LEADER).and_then(|node| node.pid()).context("it runs")?;
-    let hanging = FailingSyncs::delay_each(process, 30)?;
+    let hanging = hang(process)?;
     let why = wait_for_handover(&scenario).await?;
     ensure!(why.starts_with("the disk does not answer in time: "), "{why}");
     drop(hanging);

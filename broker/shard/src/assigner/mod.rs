@@ -83,6 +83,12 @@ struct MovedReplicas {
     failed: HashSet<TopicPartition>,
 }
 
+/// The effects of one image on the local replicas.
+struct ReplicaChanges {
+    opened: Vec<Arc<SharedPartition>>,
+    has_lost_leaderships: bool,
+}
+
 enum TaskResult {
     /// Directories of replicas that have moved away.
     Found(Vec<TopicPartition>),
@@ -113,7 +119,11 @@ impl Assigner {
             if now.concerns_all_replicas(&before) {
                 due.extend(assigner.partitions.local_replicas().keys());
             }
-            let opened = assigner.open_and_configure(&now, &before.image, &due, &work.leaving).await;
+            let ReplicaChanges { opened, has_lost_leaderships } =
+                assigner.open_and_configure(&now, &before.image, &due, &work.leaving).await;
+            if has_lost_leaderships {
+                work.tasks.spawn(assigner.clone().end_requests_task().boxed());
+            }
             if !opened.is_empty() {
                 work.tasks.spawn(assigner.clone().report_missing(opened).boxed());
             }
@@ -133,17 +143,18 @@ impl Assigner {
         }
     }
 
-    /// Opens, reconfigures or drops the `due` partitions, and returns the newly opened ones. Opening waits for a partition's pending
-    /// removal. Yields to other tasks, because a change of a broker concerns every replica.
+    /// Opens, reconfigures or drops the `due` partitions. Opening waits for a partition's pending removal. Yields to other tasks,
+    /// because a change of a broker concerns every replica.
     async fn open_and_configure(
         &self,
         now: &AppliedImage,
         before: &Image,
         due: &[TopicPartition],
         leaving: &MovedReplicas,
-    ) -> Vec<Arc<SharedPartition>> {
+    ) -> ReplicaChanges {
         let mut held = PartitionMap::clone(&self.partitions.local_replicas());
         let mut opened = Vec::new();
+        let mut has_lost_leaderships = false;
         for id in due.iter().copied() {
             consume_budget().await;
             let known = now
@@ -160,7 +171,7 @@ impl Assigner {
                 let has_new_config =
                     before.replicated_topic(id.topic).is_some_and(|before| before.config != topic.config);
                 if has_new_config || *shared.sent_assignment() != assignment {
-                    self.configure(shared, topic, assignment);
+                    has_lost_leaderships |= self.configure(shared, topic, assignment);
                 }
             } else if partition.replicas.contains(&self.broker) {
                 let shared = self.new_shared_partition(now, id, topic, partition);
@@ -172,7 +183,12 @@ impl Assigner {
         for shared in &opened {
             self.shard_sender(shared.id).direct.send(Event::Open(shared.clone()));
         }
-        opened
+        ReplicaChanges { opened, has_lost_leaderships }
+    }
+
+    async fn end_requests_task(self: Arc<Self>) -> TaskResult {
+        self.partitions.end_requests_of_lost_leaderships().await;
+        TaskResult::Other
     }
 
     fn start_topic_removals(self: &Arc<Self>, before: &Image, image: &Image, work: &mut StartedWork) {
@@ -294,15 +310,17 @@ impl Assigner {
         partitions.filter(move |partition| partition.replicas.contains(&broker))
     }
 
-    fn configure(&self, shared: &SharedPartition, topic: &Topic, assignment: Assignment) {
+    /// Sends an assignment to the shard. Returns whether it ends a leadership of this broker.
+    fn configure(&self, shared: &SharedPartition, topic: &Topic, assignment: Assignment) -> bool {
         let assignment = Arc::new(assignment);
         shared.set_topic_name(&topic.name);
-        shared.set_sent_assignment(assignment.clone());
+        let has_leadership_ended = shared.set_sent_assignment(self.broker, assignment.clone());
         self.shard_sender(shared.id).direct.send(Event::Configure {
             partition: shared.id,
             assignment,
             config: topic.config.clone(),
         });
+        has_leadership_ended
     }
 
     fn shard_sender(&self, id: TopicPartition) -> &ShardSender {

@@ -148,21 +148,30 @@ impl DiskHealth {
         self.floor.set(floor).expect("a broker has one floor");
     }
 
-    /// Returns why the broker cannot write records, if it cannot.
-    pub fn write_blocker(&self) -> Option<WriteBlocker> {
+    /// Returns how long one call of the disk may take.
+    pub(crate) fn patience(&self) -> Duration {
+        self.patience
+    }
+
+    /// Returns whether a call of the disk takes longer than a follower may lag, or has just done so.
+    pub fn is_hung(&self) -> bool {
         let now = self.origin.elapsed();
         let waits = self.waiting.iter().map(|since| since.load(Ordering::Relaxed)).filter(|since| *since > 0);
         let longest =
             waits.min().map_or(Duration::ZERO, |since| now.saturating_sub(Duration::from_nanos(since)));
-        let mut slow = lock(&self.slow);
-        let is_slow = slow.look(Time::after_origin(now), longest, self.patience);
+        lock(&self.slow).look(Time::after_origin(now), longest, self.patience)
+    }
+
+    /// Returns why the broker cannot write records, if it cannot.
+    pub fn write_blocker(&self) -> Option<WriteBlocker> {
+        let now = self.origin.elapsed();
         let blockers =
             self.blockers.iter().filter_map(|it| WriteBlocker::from_number(it.load(Ordering::Relaxed)));
         let is_damaging = lock(&self.damage).is_failing(Time::after_origin(now));
         let is_full = self.floor.get().is_some_and(SpaceFloor::is_reached);
         blockers
             .chain(is_full.then_some(WriteBlocker::DiskFull))
-            .chain(is_slow.then_some(WriteBlocker::Slow))
+            .chain(self.is_hung().then_some(WriteBlocker::Slow))
             .chain(is_damaging.then_some(WriteBlocker::Damaging))
             .max()
     }

@@ -48,6 +48,12 @@ impl Placement {
     }
 }
 
+/// Whether the shard with this number may run light rounds. A disk that stalls can block all such shards at once, and one of the
+/// network's threads must remain to send the clients to other brokers.
+pub(crate) fn may_hold_network_thread(shard: usize, network_threads: usize) -> bool {
+    shard + 1 < network_threads
+}
+
 /// Returns the bytes that an event appends, or `None` if the event may need other slow work, such as closing a file.
 fn light_bytes(event: &Event) -> Option<usize> {
     match event {

@@ -249,7 +249,10 @@ fn start_shard(
         woken.notify_one();
     })?;
 
-    threads::spawn_task("shard", run::run_on_runtime(borrowed, Arc::clone(&task), thread.thread().clone()));
+    threads::spawn_task(
+        "shard",
+        run::run_on_runtime(number, borrowed, Arc::clone(&task), thread.thread().clone()),
+    );
     let direct = DirectSender { events: direct, thread: thread.thread().clone(), task };
     Ok(ShardThread { sender: ShardSender { requests, direct, light_nanos }, thread })
 }

@@ -17,11 +17,12 @@ use quire_engine::time::Time;
 use quire_host::clock::{Clock, Now};
 use quire_protocol::sync::lock;
 use quire_protocol::{TopicPartition, limits};
+use tokio::runtime::Handle;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, sleep};
 
 use super::event::{Event, Outgoing};
-use super::placement::Placement;
+use super::placement::{Placement, may_hold_network_thread};
 use super::router::DirectSender;
 use crate::Shard;
 use crate::disk::flush::FlusherQueue;
@@ -87,7 +88,13 @@ pub(super) fn run_on_thread(shared: &SharedLoop, event_loop: EventLoop) {
 }
 
 /// Runs a round whenever `woken` is notified, or passes the round to the shard's thread. Must run on the handlers' runtime.
-pub(super) async fn run_on_runtime(shared: Weak<SharedLoop>, woken: Arc<Notify>, thread: Thread) {
+pub(super) async fn run_on_runtime(
+    number: usize,
+    shared: Weak<SharedLoop>,
+    woken: Arc<Notify>,
+    thread: Thread,
+) {
+    let may_run_rounds = may_hold_network_thread(number, Handle::current().metrics().num_workers());
     let mut timer = pin!(sleep(Duration::ZERO));
     let mut has_timer = false;
     loop {
@@ -101,6 +108,10 @@ pub(super) async fn run_on_runtime(shared: Weak<SharedLoop>, woken: Arc<Notify>,
         tokio::task::yield_now().await;
 
         let Some(shared) = shared.upgrade() else { return };
+        if !may_run_rounds {
+            thread.unpark();
+            continue;
+        }
         // A locked loop is in use by the thread, which must check the queues again before it sleeps.
         let next = shared.try_lock().ok().and_then(|mut guard| Some(guard.as_mut()?.try_light_round()));
         has_timer = matches!(next, Some(AfterRound::WakeIn(_)));

@@ -8,6 +8,7 @@ use quire_engine::shared_map::SharedMap;
 use quire_host::metadata_log::Metadata;
 use quire_protocol::{BrokerId, ErrorCode, TopicId, TopicPartition};
 use tokio::sync::{Mutex, mpsc, watch};
+use tokio::time::timeout;
 
 use crate::Store;
 use crate::disk::health::DiskHealth;
@@ -25,6 +26,8 @@ pub type LatePartitions = Arc<std::sync::OnceLock<Partitions>>;
 pub struct Partitions {
     held: Arc<ArcSwap<PartitionMap>>,
     assigner: Arc<watch::Sender<AssignerState>>,
+    /// Changes whenever requests are stranded.
+    stranded: Arc<watch::Sender<()>>,
     metadata: Arc<dyn Metadata>,
     broker: BrokerId,
     /// The shards' request queues, for measuring their length.
@@ -62,6 +65,7 @@ impl Partitions {
             refills: (refills, Arc::new(Mutex::new(queued))),
             held: Arc::default(),
             assigner: Arc::default(),
+            stranded: Arc::default(),
             metadata,
             broker,
             queues,
@@ -111,6 +115,31 @@ impl Partitions {
 
     pub(crate) fn mark_assigner_stopped(&self) {
         self.assigner.send_replace(AssignerState::Ended);
+    }
+
+    /// Returns a future that completes if, after this call, the broker loses leaderships while its disk or a shard hangs.
+    ///
+    /// The requests under way for those partitions may never get a response, and their clients would not look for the new leaders. A
+    /// listener therefore closes its connections. Later requests are refused by the partition's role.
+    pub fn wait_for_stranded_requests(&self) -> impl Future<Output = ()> + use<> {
+        let sender = Arc::clone(&self.stranded);
+        let mut stranded = sender.subscribe();
+        async move {
+            stranded.changed().await.expect("the future keeps the sender");
+            drop(sender);
+        }
+    }
+
+    /// Waits until the shards have ended the requests of leaderships that the broker has just lost, or reports them as stranded.
+    ///
+    /// A shard that responds ends them itself, because it knows which batches it has appended.
+    pub(crate) async fn end_requests_of_lost_leaderships(&self) {
+        if self.health.is_hung() || timeout(self.health.patience(), self.router.ping()).await.is_err() {
+            tracing::warn!(
+                "other brokers have taken over partitions while the disk hangs: closing the clients' connections"
+            );
+            self.stranded.send_replace(());
+        }
     }
 
     /// Finds a partition that this broker leads.

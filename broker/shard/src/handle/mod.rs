@@ -3,11 +3,12 @@
 pub(crate) mod lookup;
 pub(crate) mod reply;
 pub(crate) mod request;
+mod role;
 
 use std::fmt;
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering, fence};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use arc_swap::{ArcSwap, ArcSwapOption};
@@ -20,6 +21,7 @@ use quire_protocol::advice::Sentence;
 use quire_protocol::batch::Marker;
 use quire_protocol::frame::Chain;
 use quire_protocol::stream::{Acks, Opened, ProduceHeader};
+use quire_protocol::sync::lock;
 use quire_protocol::topic_config::TopicConfig;
 use quire_protocol::{
     BrokerId, ErrorCode, LeaderEpoch, Offset, ProducerId, Timestamp, TopicPartition, limits,
@@ -34,6 +36,8 @@ use crate::handle::reply::{Reply, ReplyCollector};
 use crate::handle::request::{CopyRequest, ProduceRequest, Request};
 use crate::partition::repair::Holes;
 use crate::partition::salvage::LastSurvey;
+pub use role::PartitionRole;
+use role::RoleSources;
 
 /// The error number for an unreadable block.
 const EIO: i32 = 5;
@@ -122,25 +126,6 @@ pub struct Watermarks {
     pub is_closed: bool,
 }
 
-/// This broker's current role in a partition.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct PartitionRole {
-    /// The leader, if there is one.
-    pub leader: Option<BrokerId>,
-    /// The leader epoch.
-    pub leader_epoch: LeaderEpoch,
-    /// Whether this broker leads.
-    pub is_leading: bool,
-    /// The high watermark has reached the leader epoch's start. Only then do clients get the end offset.
-    pub is_settled: bool,
-    /// Whether committed records can be read here: this broker leads, or is an in-sync follower.
-    pub is_readable: bool,
-    /// Whether the ISR is large enough to commit.
-    pub has_enough_replicas: bool,
-    /// Whether every in-sync follower has truncated its log to this leader's. Set only while a mirror is being promoted.
-    pub is_followed: bool,
-}
-
 /// A handle to a partition whose log is open.
 #[derive(Debug, Clone)]
 pub struct PartitionHandle(Arc<SharedPartition>);
@@ -158,7 +143,9 @@ pub struct SharedPartition {
     assignment: ArcSwap<Assignment>,
     /// The assignment last sent to the shard, which may not be applied yet.
     sent_assignment: ArcSwap<Assignment>,
+    /// The effective role of `role_sources`, for reading without a lock.
     role: ArcSwap<PartitionRole>,
+    role_sources: Mutex<RoleSources>,
     config: ArcSwap<TopicConfig>,
     state: ArcSwap<PartitionState>,
     /// The log may lack acknowledged records. Mirrors the replica's `Trust`, and outlives a reopening.
@@ -430,6 +417,7 @@ impl SharedPartition {
             assignment: ArcSwap::new(assignment.clone()),
             sent_assignment: ArcSwap::new(assignment),
             role: ArcSwap::default(),
+            role_sources: Mutex::default(),
             config: ArcSwap::new(config),
             state: ArcSwap::from_pointee(PartitionState::Opening),
             is_suspect: AtomicBool::new(false),
@@ -526,8 +514,11 @@ impl SharedPartition {
         self.sent_assignment.load_full()
     }
 
-    pub(crate) fn set_sent_assignment(&self, assignment: Arc<Assignment>) {
+    /// Stores an assignment that is about to be sent to the shard, and restricts the role by it. Returns whether a leadership has ended.
+    pub(crate) fn set_sent_assignment(&self, broker: BrokerId, assignment: Arc<Assignment>) -> bool {
+        let has_leadership_ended = self.update_role(|sources| sources.on_metadata(broker, &assignment));
         self.sent_assignment.store(assignment);
+        has_leadership_ended
     }
 
     pub(crate) fn assignment(&self) -> Arc<Assignment> {
@@ -567,19 +558,29 @@ impl SharedPartition {
         self.assignment.store(assignment);
     }
 
-    /// Publishes this broker's role, and wakes waiters if it changed.
+    /// Publishes the role that the shard has applied.
     pub(crate) fn publish_role(&self, role: PartitionRole) {
-        if **self.role.load() != role {
+        self.update_role(|sources| sources.applied = role);
+    }
+
+    /// Publishes the effective role after `change`, and wakes waiters if it has changed. Returns whether a leadership has ended.
+    fn update_role(&self, change: impl FnOnce(&mut RoleSources)) -> bool {
+        let mut sources = lock(&self.role_sources);
+        change(&mut sources);
+
+        let (before, role) = (**self.role.load(), sources.effective_role());
+        if before != role {
             self.role.store(Arc::new(role));
             self.watermarks.send_modify(|_| {});
         }
+        before.is_leading && !role.is_leading
     }
 
     /// Ends the published role of a log that is being reopened, if the metadata no longer supports it. The only replica keeps its
     /// role, so that its records stay readable.
     pub(crate) fn withdraw_outdated_role(&self, broker: BrokerId, assignment: &Assignment) {
         let Assignment { leader, leader_epoch, membership, .. } = assignment;
-        let role = **self.role.load();
+        let role = lock(&self.role_sources).applied;
         let is_only_replica = membership.replicas.keys().all(|replica| *replica == broker);
         let is_current = role.leader == *leader
             && role.leader_epoch == *leader_epoch

@@ -13,6 +13,7 @@ mod failures;
 mod flushers;
 mod group_commit;
 mod handovers;
+mod hung;
 mod idle;
 mod journaling;
 mod leaderships;

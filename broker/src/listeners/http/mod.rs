@@ -127,6 +127,8 @@ impl AdminState {
             return Err(self.starting_error());
         } else if context.cluster.is_removed() {
             "removed from the cluster"
+        } else if context.cluster.has_lost_controller() && context.cluster.is_disk_hung() {
+            "the disk hangs, and the metadata is outdated"
         } else if context.cluster.has_lost_controller() {
             "no controller answers: the cluster has no quorum, or this broker is cut off from it"
         } else if !context.metadata.image().is_active(context.identity.broker) {
