@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use quire_protocol::limits;
-use quire_transport::sockets::Sockets;
 
 use crate::clock::bounded;
 use crate::error::Error;
@@ -42,9 +41,6 @@ pub struct ClientConfig {
     pub cipher: Option<Cipher>,
     /// The client id, like Kafka's `client.id`: quotas and the broker's log name the client by it. Default `quire-client`.
     pub client_name: String,
-    /// Where UDP sockets come from, for tests with a network of their own. Default: the operating system.
-    #[doc(hidden)]
-    pub sockets: Sockets,
 }
 
 /// A TLS 1.3 cipher.
@@ -93,7 +89,6 @@ impl Default for ClientConfig {
             partition_streams: PARTITION_STREAMS_MAX,
             cipher: None,
             client_name: env!("CARGO_PKG_NAME").into(),
-            sockets: Sockets::default(),
         }
     }
 }

@@ -11,7 +11,6 @@ use quinn::crypto::rustls::QuicClientConfig;
 use quinn::{ConnectionError, Endpoint, EndpointConfig, IdleTimeout, TransportConfig, VarInt};
 use quire_protocol::sync::lock;
 use quire_protocol::{BrokerId, limits, stream};
-use quire_transport::sockets::Sockets;
 use quire_transport::{Connection, tcp};
 use rustls::crypto::CryptoProvider;
 use rustls::{CipherSuite, RootCertStore};
@@ -29,7 +28,6 @@ use crate::profile::Profile;
 pub(crate) struct Connector {
     identity: Arc<ClientIdentity>,
     idle_timeout: Duration,
-    sockets: Sockets,
     v4: Mutex<Option<Endpoint>>,
     v6: Mutex<Option<Endpoint>>,
     tcp: Mutex<tcp::Endpoint>,
@@ -90,7 +88,6 @@ impl Connector {
         Connector {
             identity,
             idle_timeout: config.idle_timeout.clamp(IDLE_TIMEOUT_MIN, limits::IDLE_TIME_MAX),
-            sockets: config.sockets.clone(),
             v4: Mutex::new(None),
             v6: Mutex::new(None),
             tcp: Mutex::default(),
@@ -161,8 +158,6 @@ impl Connector {
     /// Returns the transports to try, in order.
     pub(crate) fn transports(&self) -> &'static [Transport] {
         match self.identity.credentials.load().profile.required_transport() {
-            // A test's network carries only datagrams.
-            None if !self.sockets.are_of_system() => &[Transport::Quic],
             None => &[Transport::Tcp, Transport::Quic],
             Some(Transport::Tcp) => &[Transport::Tcp],
             Some(Transport::Quic) => &[Transport::Quic],
@@ -227,7 +222,7 @@ impl Connector {
             .map_err(|error| ConnectError::Unreachable(error.to_string()))?;
         tokio::select! {
             connected = connecting => connected.map_err(ConnectError::Handshake),
-            () = wait_for_port_closed(remote), if self.sockets.are_of_system() => Err(ConnectError::NothingListens),
+            () = wait_for_port_closed(remote) => Err(ConnectError::NothingListens),
         }
     }
 
@@ -248,7 +243,7 @@ impl Connector {
         if let Some(endpoint) = &*family {
             return Ok(endpoint.clone());
         }
-        let endpoint = open_endpoint(local_address_for(remote), &self.sockets)?;
+        let endpoint = open_endpoint(local_address_for(remote))?;
         *family = Some(endpoint.clone());
         Ok(endpoint)
     }
@@ -302,11 +297,8 @@ async fn wait_for_port_closed(remote: SocketAddr) {
     }
 }
 
-fn open_endpoint(local: SocketAddr, sockets: &Sockets) -> std::io::Result<Endpoint> {
-    let socket = match sockets.bind(local) {
-        Some(bound) => bound?,
-        None => quire_transport::socket(system_socket(local)?.into())?,
-    };
+fn open_endpoint(local: SocketAddr) -> std::io::Result<Endpoint> {
+    let socket = quire_transport::socket(system_socket(local)?.into())?;
     let mut config = EndpointConfig::default();
     config
         .max_udp_payload_size(limits::UDP_PAYLOAD_BYTES_MAX)

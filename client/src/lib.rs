@@ -247,8 +247,6 @@ pub use producer::{
     ProducerScope, ProducerStats, RecordMetadata, SendError, SendIfError, SentOnce,
 };
 pub use profile::{PROFILE_VARIABLE, Profile};
-#[doc(hidden)]
-pub use quire_transport::sockets::Sockets;
 pub use replay::{
     Extent, InvalidSpeed, Rehearsal, Replay, ReplayBuilder, ReplayControl, ReplayPosition, Speed,
 };

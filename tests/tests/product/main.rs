@@ -32,6 +32,5 @@ mod sqlite;
 mod support;
 mod torn_backups;
 mod traces;
-mod turmoil;
 mod upgrades;
 mod waiting_commits;
