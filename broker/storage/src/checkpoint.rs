@@ -184,10 +184,13 @@ mod tests {
         }
 
         #[test]
-        fn arbitrary_bytes_are_rejected_or_round_trip(body in proptest::collection::vec(any::<u8>(), 70..76)) {
-            if let Ok(checkpoint) = Checkpoint::decode(&body) {
-                prop_assert_eq!(checkpoint.encode().to_vec(), body);
-            }
+        fn arbitrary_bytes_are_rejected_or_round_trip(
+            body in proptest::collection::vec(prop_oneof![9 => Just(0), 1 => any::<u8>()], BODY_LEN - 1..=BODY_LEN + 1),
+        ) {
+            let Ok(checkpoint) = Checkpoint::decode(&body) else {
+                return Err(TestCaseError::reject("not valid"));
+            };
+            prop_assert_eq!(checkpoint.encode().to_vec(), body);
         }
 
         #[test]
@@ -198,9 +201,8 @@ mod tests {
         ) {
             let mut body = checkpoint.encode();
             body[at] = byte;
-            if let Ok(other) = Checkpoint::decode(&body) {
-                prop_assert_eq!(other.encode(), body);
-            }
+            let Ok(other) = Checkpoint::decode(&body) else { return Err(TestCaseError::reject("not valid")) };
+            prop_assert_eq!(other.encode(), body);
         }
     }
 

@@ -312,10 +312,13 @@ mod tests {
         }
 
         #[test]
-        fn arbitrary_bytes_are_rejected_or_round_trip(body in proptest::collection::vec(0u8..3, 0..5 * ENTRY_LEN)) {
-            if let Ok(cache) = EpochCache::decode(&body) {
-                prop_assert_eq!(cache.encode(), body);
-            }
+        fn arbitrary_bytes_are_rejected_or_round_trip(
+            entries in proptest::collection::vec(proptest::collection::vec(0u8..3, ENTRY_LEN), 0..5),
+            rest in proptest::collection::vec(any::<u8>(), 0..2),
+        ) {
+            let body = [entries.concat(), rest].concat();
+            let Ok(cache) = EpochCache::decode(&body) else { return Err(TestCaseError::reject("not valid")) };
+            prop_assert_eq!(cache.encode(), body);
         }
     }
 

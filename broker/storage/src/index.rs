@@ -403,9 +403,8 @@ mod tests {
             let first = frames.iter().position(|frame| frame.header.max_timestamp >= timestamp);
             prop_assert!(first.is_none_or(|first| first >= at), "found {} of {:?}", at, first);
             // The search is also short: the match, or the next entry, is at most an interval away.
-            if let Some(first) = first {
-                prop_assert!(frames[first].position - found.position < interval + 10_000);
-            }
+            let Some(first) = first else { return Err(TestCaseError::reject("no record is late enough")) };
+            prop_assert!(frames[first].position - found.position < interval + 10_000);
         }
 
         #[test]
@@ -468,9 +467,10 @@ mod tests {
             let body = if is_time { &mut times } else { &mut offsets };
             let at = at.index(body.len());
             body[at] = byte;
-            if let Ok(index) = SegmentIndex::decode(SEGMENT_NAME, &sealed, &offsets, &times) {
-                prop_assert_eq!(index.encode(SEGMENT_NAME, &sealed), (offsets, times));
-            }
+            let Ok(index) = SegmentIndex::decode(SEGMENT_NAME, &sealed, &offsets, &times) else {
+                return Err(TestCaseError::reject("not valid"));
+            };
+            prop_assert_eq!(index.encode(SEGMENT_NAME, &sealed), (offsets, times));
         }
 
         #[test]

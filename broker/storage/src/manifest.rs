@@ -456,9 +456,8 @@ mod tests {
                 let at = at.index(body.len());
                 body[at] = byte;
             }
-            if let Ok(other) = Manifest::decode(&body) {
-                prop_assert_eq!(other.encode(), body);
-            }
+            let Ok(other) = Manifest::decode(&body) else { return Err(TestCaseError::reject("not valid")) };
+            prop_assert_eq!(other.encode(), body);
         }
 
         #[test]
@@ -467,10 +466,11 @@ mod tests {
         }
 
         #[test]
-        fn only_canonical_segment_names_parse(name in "[0-9]{0,21}-?[0-9]{0,9}\\.?[a-z]{0,9}") {
-            if let Some((segment, file)) = SegmentName::parse(&name) {
-                prop_assert_eq!(segment.file(file), name);
-            }
+        fn only_canonical_segment_names_parse(name in "[+0-2]0[0-9]{18,19}-[+0-9][0-9]{7,8}\\.(log|index|timeindex|[a-z]{0,9})") {
+            let Some((segment, file)) = SegmentName::parse(&name) else {
+                return Err(TestCaseError::reject("not valid"));
+            };
+            prop_assert_eq!(segment.file(file), name);
         }
     }
 

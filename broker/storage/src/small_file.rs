@@ -225,10 +225,8 @@ mod tests {
         }
 
         #[test]
-        fn arbitrary_bytes_are_rejected_or_round_trip(bytes in proptest::collection::vec(any::<u8>(), 0..100)) {
-            if let Ok(body) = open(FORMAT, &bytes) {
-                prop_assert_eq!(seal(FORMAT, body), bytes);
-            }
+        fn arbitrary_bytes_are_rejected(bytes in proptest::collection::vec(any::<u8>(), 0..100)) {
+            prop_assert!(open(FORMAT, &bytes).is_err());
         }
     }
 

@@ -95,10 +95,9 @@ mod tests {
         }
 
         #[test]
-        fn only_canonical_marker_names_parse(name in "(unwritten-)?[0-9a-fA-F]{31,33}-?[-+0-9]{0,11}") {
-            if let Some(partition) = parse(&name) {
-                prop_assert_eq!(file_name(partition), name);
-            }
+        fn only_canonical_marker_names_parse(name in "unwritten-[0-9a-f]{31}[0-9a-fA-F]{0,2}-[-+]?[0-9]{0,11}") {
+            let Some(partition) = parse(&name) else { return Err(TestCaseError::reject("not valid")) };
+            prop_assert_eq!(file_name(partition), name);
         }
     }
 }

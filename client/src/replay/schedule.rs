@@ -434,7 +434,7 @@ mod tests {
             let gap = ms(700);
             let mut schedule = Schedule::new(Speed::Recorded, Some(gap)).expect("a speed");
             let mut now = Instant::now();
-            let mut timestamp = 0;
+            let (mut timestamp, mut waits) = (0, 0);
             for (operation, wait, gap_ms) in operations {
                 let next = Timestamp(timestamp + gap_ms);
                 match operation {
@@ -452,6 +452,7 @@ mod tests {
                             if let Due::At(at) = due {
                                 prop_assert!(at <= now + gap, "{:?} to wait", at - now);
                                 now = at;
+                                waits += 1;
                             }
                             schedule.on_record_returned(now, next);
                             timestamp = next.0;
@@ -459,6 +460,7 @@ mod tests {
                     },
                 }
             }
+            prop_assume!(waits > 0);
         }
     }
 

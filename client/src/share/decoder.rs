@@ -279,13 +279,14 @@ mod tests {
             }
 
             let batches = [batch];
-            if let Ok(acquired) = decode(&mut Decoder::default(), &fetched(&[(first, end)], &batches), &batches) {
-                let others = acquired.gaps.iter().chain(acquired.unreadable.iter().map(|(offsets, _)| offsets));
-                let mut offsets: Vec<_> = others.flat_map(|offsets| offsets.start.0..offsets.end.0).collect();
-                offsets.extend(acquired.records.iter().map(|(record, _)| record.offset.0));
-                offsets.sort_unstable();
-                prop_assert_eq!(offsets, Vec::from_iter(first..end));
-            }
+            let Ok(acquired) = decode(&mut Decoder::default(), &fetched(&[(first, end)], &batches), &batches) else {
+                return Err(TestCaseError::reject("not valid"));
+            };
+            let others = acquired.gaps.iter().chain(acquired.unreadable.iter().map(|(offsets, _)| offsets));
+            let mut offsets: Vec<_> = others.flat_map(|offsets| offsets.start.0..offsets.end.0).collect();
+            offsets.extend(acquired.records.iter().map(|(record, _)| record.offset.0));
+            offsets.sort_unstable();
+            prop_assert_eq!(offsets, Vec::from_iter(first..end));
         }
     }
 }

@@ -257,17 +257,20 @@ mod tests {
         }
 
         #[test]
-        fn compaction_opens_every_readable_batch(body in vec(any::<u8>(), 0..60), count in 1u32..4) {
+        fn compaction_opens_every_readable_batch(damage in vec(any::<(usize, u8)>(), 1..3), count in 1u32..4) {
             let record = Record { value: Some("v".into()), ..Record::default() };
             let mut forged = build_batch(&vec![record; count as usize], Compression::None);
-            forged.truncate(HEADER_LEN);
-            forged.extend_from_slice(&body);
-            let header = BatchHeader { len: forged.len(), record_count: count, ..read_header(&forged) };
+            let header = read_header(&forged);
+            let body = &mut forged[HEADER_LEN..];
+            for (at, byte) in damage {
+                body[at % body.len()] = byte;
+            }
             let bytes = Bytes::from(forged.clone());
             let all: Result<Vec<_>, _> = Records::open(&header, &bytes).expect("plain").collect();
             let opened = Compactable::open(&header, &forged);
             // Compaction does not parse a record beyond its value.
-            prop_assert!(all.is_err() || opened.is_ok());
+            prop_assume!(all.is_ok());
+            prop_assert!(opened.is_ok());
         }
     }
 

@@ -32,6 +32,17 @@ pub(crate) fn any_compression() -> impl Strategy<Value = Compression> {
     proptest::sample::select(COMPRESSIONS.to_vec())
 }
 
+/// Generates a few positions, each with the byte to store there.
+fn any_damage() -> impl Strategy<Value = Vec<(proptest::sample::Index, u8)>> {
+    vec(any::<(proptest::sample::Index, u8)>(), 1..4)
+}
+
+fn apply_damage(bytes: &mut [u8], damage: &[(proptest::sample::Index, u8)]) {
+    for (at, byte) in damage {
+        bytes[at.index(bytes.len())] = *byte;
+    }
+}
+
 pub(crate) fn build_batch(compression: Compression, records: &[Record]) -> Bytes {
     let mut builder = BatchBuilder::new(compression);
     for record in records {
@@ -114,27 +125,24 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_parse_or_are_rejected(bytes in vec(any::<u8>(), 0..200)) {
-        if let Ok(header) = BatchHeader::parse(&bytes) {
-            prop_assert!((batch::HEADER_LEN..=limits::BATCH_BYTES_MAX).contains(&header.len));
-            prop_assert!(header.record_count as usize <= limits::BATCH_RECORDS_MAX);
-        }
-        let _ = BatchHeader::check(&bytes);
+    fn arbitrary_bytes_are_no_batch(bytes in vec(any::<u8>(), 0..200)) {
+        prop_assert!(BatchHeader::check(&bytes).is_err());
     }
 
     #[test]
-    fn any_header_fields_parse_or_are_rejected(fields: [u8; 61], body in vec(any::<u8>(), 0..40)) {
-        let mut bytes = fields.to_vec();
-        bytes[16] = 2;
-        bytes[8..12].copy_from_slice(&(49 + body.len() as u32).to_be_bytes());
-        bytes.extend_from_slice(&body);
-        if let Ok(header) = BatchHeader::parse(&bytes) {
-            prop_assert_eq!(header.len, bytes.len());
-            prop_assert!(header.base_offset <= Offset::MAX);
-            if let Ok(records) = Records::open(&header, &Bytes::from(bytes)) {
-                prop_assert!(records.count() <= header.record_count as usize + 1);
-            }
-        }
+    fn damaged_header_is_rejected_or_within_limits(records in vec(any_record(), 1..4), damage in any_damage()) {
+        let mut bytes = build_batch(Compression::None, &records).to_vec();
+        apply_damage(&mut bytes[..batch::HEADER_LEN], &damage);
+        let Ok(header) = BatchHeader::parse(&bytes) else { return Err(TestCaseError::reject("not valid")) };
+        prop_assert!((batch::HEADER_LEN..=limits::BATCH_BYTES_MAX).contains(&header.len));
+        prop_assert!(header.record_count as usize <= limits::BATCH_RECORDS_MAX);
+        prop_assert!(header.base_offset <= Offset::MAX);
+
+        prop_assume!(header.len == bytes.len());
+        let Ok(records) = Records::open(&header, &Bytes::from(bytes)) else {
+            return Err(TestCaseError::reject("another compression"));
+        };
+        prop_assert!(records.count() <= header.record_count as usize + 1);
     }
 
     #[test]
@@ -178,18 +186,31 @@ proptest! {
 
     #[test]
     fn hostile_records_give_errors_and_never_more_than_they_claim(
-        body in vec(any::<u8>(), 0..400),
-        compression in any_compression(),
+        records in vec(any_record(), 1..6),
+        damage in any_damage(),
         count in 1..200u32,
     ) {
-        let batch = forged_batch(&body, compression, count);
-        let header = BatchHeader::check(&batch).expect("the forged header is consistent");
-        if let Ok(records) = Records::open(&header, &batch) {
-            let mut bytes = 0;
-            for record in records.flatten() {
-                bytes += record.key.map_or(0, |key| key.len()) + record.value.map_or(0, |value| value.len());
-            }
-            prop_assert!(compression != Compression::None || bytes <= body.len());
+        let mut body = build_batch(Compression::None, &records)[batch::HEADER_LEN..].to_vec();
+        apply_damage(&mut body, &damage);
+        for compression in COMPRESSIONS {
+            let batch = forged_batch(&compressed(compression, &body), compression, count);
+            let header = BatchHeader::check(&batch).expect("the forged header is consistent");
+            let read = Vec::from_iter(Records::open(&header, &batch).expect("it decompresses").flatten());
+            prop_assume!(!read.is_empty());
+
+            let fields = read.iter().flat_map(|record| [&record.key, &record.value]).flatten();
+            prop_assert!(read.len() <= count as usize);
+            prop_assert!(fields.map(Bytes::len).sum::<usize>() <= body.len());
+        }
+    }
+
+    #[test]
+    fn arbitrary_bytes_under_any_compression_are_not_the_claimed_records(
+        body in vec(any::<u8>(), 0..400),
+        count in 100..200u32,
+    ) {
+        for compression in COMPRESSIONS {
+            prop_assert!(read_records(&forged_batch(&body, compression, count)).is_err());
         }
     }
 }

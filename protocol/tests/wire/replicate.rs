@@ -7,7 +7,7 @@ use quire_protocol::replicate::{Follow, FollowerMessage, LeaderMessage, Progress
 use quire_protocol::stream::{Frames, StreamError};
 use quire_protocol::{ErrorCode, LeaderEpoch, Offset, Timestamp, limits};
 
-use crate::streams::any_partition;
+use crate::streams::{any_message_bytes, any_partition};
 
 fn any_offset() -> impl Strategy<Value = Offset> {
     (0..=Offset::MAX.0).prop_map(Offset)
@@ -102,31 +102,25 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_are_a_message_or_an_error(tag in 0u8..8, bytes in proptest::collection::vec(any::<u8>(), 0..120)) {
-        let bytes = [&[tag], bytes.as_slice()].concat();
-        if let Ok((message, rest)) = read_follower_message(&bytes) {
-            let mut again = Vec::new();
-            message.encode(&mut again);
-            prop_assert_eq!(again.as_slice(), &bytes[..bytes.len() - rest.len()]);
-        }
-        if let Ok((message, rest)) = read_leader_message(&bytes) {
-            let mut again = Vec::new();
-            message.encode(&mut again);
-            // An unknown error code decodes as `Internal`; everything else round-trips.
-            if !matches!(message, LeaderMessage::Refused { .. }) {
-                prop_assert_eq!(again.as_slice(), &bytes[..bytes.len() - rest.len()]);
-            }
-        }
+    fn any_bytes_are_a_follower_message_or_an_error(bytes in any_message_bytes()) {
+        let Ok((message, rest)) = read_follower_message(&bytes) else {
+            return Err(TestCaseError::reject("not valid"));
+        };
+        let mut again = Vec::new();
+        message.encode(&mut again);
+        prop_assert_eq!(again.as_slice(), &bytes[..bytes.len() - rest.len()]);
     }
 
     #[test]
-    fn any_body_under_any_tag_is_decoded_or_rejected(
-        tag: u8,
-        body in proptest::collection::vec(any::<u8>(), 0..80),
-        entries in proptest::collection::vec(any::<u8>(), 0..80),
-    ) {
-        let _ = FollowerMessage::decode(tag, &body, &entries);
-        let _ = LeaderMessage::decode(tag, &body);
+    fn any_bytes_are_a_leader_message_or_an_error(bytes in any_message_bytes()) {
+        let Ok((message, rest)) = read_leader_message(&bytes) else {
+            return Err(TestCaseError::reject("not valid"));
+        };
+        let mut again = Vec::new();
+        message.encode(&mut again);
+        // An unknown error code decodes as `Internal`; everything else round-trips.
+        prop_assume!(!matches!(message, LeaderMessage::Refused { .. }));
+        prop_assert_eq!(again.as_slice(), &bytes[..bytes.len() - rest.len()]);
     }
 }
 

@@ -15,6 +15,12 @@ use quire_protocol::{
     TopicPartition, limits,
 };
 
+/// Generates a small tag and mostly zeros, because uniform bytes hardly ever form a message.
+pub(crate) fn any_message_bytes() -> impl Strategy<Value = Vec<u8>> {
+    let body = proptest::collection::vec(prop_oneof![6 => Just(0), 1 => 0..4_u8, 1 => any::<u8>()], 0..120);
+    (prop_oneof![7 => 0..8_u8, 1 => any::<u8>()], body).prop_map(|(tag, body)| [&[tag], &body[..]].concat())
+}
+
 pub(crate) fn any_partition() -> impl Strategy<Value = TopicPartition> {
     (any::<[u8; 16]>(), any::<u32>()).prop_map(|(topic, partition)| TopicPartition {
         topic: TopicId(topic),
@@ -171,19 +177,20 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_are_a_message_or_an_error(bytes in proptest::collection::vec(any::<u8>(), 0..120)) {
-        if let Ok((answer, rest)) = read_broker_message(&bytes) {
-            let mut again = Vec::new();
-            answer.encode(&mut again);
-            // Unknown error codes and invalid UTF-8 are replaced; everything else round-trips.
-            if !matches!(answer, Answer::Failure(_)) {
-                prop_assert_eq!(again.as_slice(), &bytes[..bytes.len() - rest.len()]);
-            }
-        }
+    fn any_bytes_are_a_message_or_an_error(bytes in any_message_bytes()) {
         let _ = bytes.first_chunk().map(ProduceHeader::decode);
         let _ = bytes.first_chunk().map(ProduceHeader::decode_numbered);
         let _ = bytes.first_chunk().map(ConsumeHeader::decode);
         let _ = bytes.first_chunk().map(|prefix| StreamKind::from_prefix(*prefix));
+
+        let Ok((answer, rest)) = read_broker_message(&bytes) else {
+            return Err(TestCaseError::reject("not valid"));
+        };
+        let mut again = Vec::new();
+        answer.encode(&mut again);
+        // Unknown error codes and invalid UTF-8 are replaced; everything else round-trips.
+        prop_assume!(!matches!(answer, Answer::Failure(_)));
+        prop_assert_eq!(again.as_slice(), &bytes[..bytes.len() - rest.len()]);
     }
 
     #[test]

@@ -336,10 +336,11 @@ proptest! {
         let mut bytes = partition.states.encode();
         let at = at % bytes.len();
         bytes[at] = byte;
-        if let Ok(mut states) = ProducerStates::decode(&bytes, LIMITS) {
-            prop_assert_eq!(ProducerStates::decode(&states.encode(), LIMITS), Ok(states.clone()));
-            states.record(&ProducerBatch::Marker(marker(1, 1, 2)), &frame(2, 1, 0));
-        }
+        let Ok(mut states) = ProducerStates::decode(&bytes, LIMITS) else {
+            return Err(TestCaseError::reject("not valid"));
+        };
+        prop_assert_eq!(ProducerStates::decode(&states.encode(), LIMITS), Ok(states.clone()));
+        states.record(&ProducerBatch::Marker(marker(1, 1, 2)), &frame(2, 1, 0));
     }
 }
 

@@ -215,5 +215,6 @@ proptest! {
             prop_assert_eq!(leader.high_watermark(), Offset(model.committed));
         }
         prop_assert_eq!(resignations, u32::from(model.failed));
+        prop_assume!(published > 0);
     }
 }

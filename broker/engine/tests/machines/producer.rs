@@ -597,12 +597,12 @@ proptest! {
         let mut bytes = partition.states.encode();
         let length = bytes.len();
         bytes[at % length] = to;
-        if let Ok(states) = ProducerStates::decode(&bytes, LIMITS) {
-            prop_assert!(states.len() <= LIMITS.producers);
-            prop_assert_eq!(ProducerStates::decode(&states.encode(), LIMITS), Ok(states));
-        }
-        let cut = cut % length;
-        prop_assert!(ProducerStates::decode(&bytes[..cut], LIMITS).is_err());
+        prop_assert!(ProducerStates::decode(&bytes[..cut % length], LIMITS).is_err());
+        let Ok(states) = ProducerStates::decode(&bytes, LIMITS) else {
+            return Err(TestCaseError::reject("not valid"));
+        };
+        prop_assert!(states.len() <= LIMITS.producers);
+        prop_assert_eq!(ProducerStates::decode(&states.encode(), LIMITS), Ok(states));
     }
 }
 

@@ -223,7 +223,7 @@ proptest! {
     #[test]
     fn an_acknowledgement_names_the_only_copy_of_its_own_batch(fates in prop::collection::vec((0..6u8, any::<bool>()), 1..80)) {
         let (mut driver, mut partition, mut delayed) = (Driver::new(), ModelPartition::default(), Vec::new());
-        let (mut append, mut action) = (0, driver.start());
+        let (mut append, mut acknowledged, mut action) = (0, 0, driver.start());
         for (fate, holds) in fates {
             let batch = loop {
                 action = match action {
@@ -234,6 +234,7 @@ proptest! {
                     Action::Done(outcome) => {
                         if let Ok(ack) = outcome {
                             prop_assert_eq!(partition.log[ack.base_offset.0 as usize], append);
+                            acknowledged += 1;
                         }
                         append += 1;
                         driver.start()
@@ -259,5 +260,6 @@ proptest! {
         partition.log.sort_unstable();
         partition.log.dedup();
         prop_assert_eq!(partition.log.len(), copies);
+        prop_assume!(acknowledged > 0);
     }
 }

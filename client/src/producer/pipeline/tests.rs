@@ -577,7 +577,7 @@ proptest! {
     #[test]
     fn every_batch_ends_once_and_streams_carry_them_in_order(events in proptest::collection::vec(0u8..9, 1..300)) {
         let mut script = PipelineFixture::with(Acks::All, false);
-        let (mut made, mut ended) = (0u64, 0);
+        let (mut made, mut written, mut ended) = (0u64, 0, 0);
         let (mut is_open, mut on_stream): (bool, Vec<u64>) = (false, Vec::new());
         let mut wants_stream = false;
         for event in events {
@@ -604,6 +604,7 @@ proptest! {
                         let number = u64::from_le_bytes(bytes.as_ref().try_into().expect("eight bytes"));
                         prop_assert!(is_open && on_stream.last().is_none_or(|last| *last < number));
                         on_stream.push(number);
+                        written += 1;
                         prop_assert!(on_stream.len() <= 3);
                     }
                     Action::Abandon | Action::Finish => { is_open = false; on_stream.clear(); }
@@ -617,6 +618,7 @@ proptest! {
         script.pipeline.abort(&SendError::Closed, &mut actions);
         ended += actions.iter().filter(|action| matches!(action, Action::Complete { .. })).count() as u64;
         prop_assert_eq!(ended, made);
+        prop_assume!(written > 0);
     }
 }
 

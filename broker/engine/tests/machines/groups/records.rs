@@ -427,7 +427,7 @@ proptest! {
 
     #[test]
     fn corrupted_record_is_rejected_or_round_trips(
-        record in any_record(), in_key in any::<bool>(), at in any::<usize>(), byte in any::<u8>(), cut in any::<usize>()
+        record in any_record(), in_key in any::<bool>(), at in any::<usize>(), byte in any::<u8>()
     ) {
         let (key, value) = record.encode();
         let (mut key, mut value) = (key.to_vec(), value.map(|value| value.to_vec()));
@@ -438,18 +438,23 @@ proptest! {
         let at = at % damaged.len();
         damaged[at] = byte;
         // Bytes that still decode must encode to the same bytes.
-        if let Ok(read) = Record::decode(&key, value.as_deref()) {
-            let (again, written) = read.encode();
-            prop_assert_eq!((&again[..], written.as_deref()), (&key[..], value.as_deref()));
-        }
+        let Ok(read) = Record::decode(&key, value.as_deref()) else {
+            return Err(TestCaseError::reject("not valid"));
+        };
+        let (again, written) = read.encode();
+        prop_assert_eq!((&again[..], written.as_deref()), (&key[..], value.as_deref()));
+    }
+
+    #[test]
+    fn record_of_another_length_is_rejected(record in any_record(), cut in any::<usize>()) {
         let (key, value) = record.encode();
         let cut = cut % key.len();
         prop_assert!(Record::decode(&key[..cut], value.as_deref()).is_err());
-        if let Some(value) = &value {
-            let long = [&value[..], b"x"].concat();
-            prop_assert!(Record::decode(&key, Some(&long)).is_err());
-            prop_assert!(Record::decode(&key, Some(&value[..value.len() - 1])).is_err());
-        }
+
+        let Some(value) = &value else { return Err(TestCaseError::reject("a tombstone")) };
+        let long = [&value[..], b"x"].concat();
+        prop_assert!(Record::decode(&key, Some(&long)).is_err());
+        prop_assert!(Record::decode(&key, Some(&value[..value.len() - 1])).is_err());
     }
 
     #[test]
@@ -477,6 +482,7 @@ proptest! {
         let (key, _) = record.encode();
         let begun = [&[version][..], &value].concat();
         for (key, value) in [(&noise[..], &value), (&key[..], &value), (&key[..], &begun)] {
+            // Noise hardly ever decodes, so this mainly looks for panics. Damaged records have a test of their own.
             if let Ok(read) = Record::decode(key, Some(value)) {
                 let (again, written) = read.encode();
                 prop_assert_eq!((&again[..], written.as_deref()), (key, Some(&value[..])));

@@ -723,6 +723,7 @@ proptest! {
                 prop_assert!(Offset(durable[&0]) >= leader.high_watermark());
             }
         }
+        prop_assume!(leader.high_watermark() > Offset::ZERO);
     }
 }
 

@@ -90,9 +90,9 @@ proptest! {
         let (at, mut decoder) = (damage.0 % bytes.len(), BatchDecoder::new(Offset(0)..Offset::MAX));
         bytes[at] = damage.1;
         decoder.load(bytes.into(), Vec::new());
-        while let Ok(Some(record)) = decoder.next() {
-            prop_assert_eq!(record.value, Some("v".into()));
-        }
+        let values = Vec::from_iter(std::iter::from_fn(|| decoder.next().ok()?).map(|record| record.value));
+        prop_assume!(!values.is_empty());
+        prop_assert!(values.iter().all(|value| *value == Some("v".into())), "{values:?}");
     }
 }
 
