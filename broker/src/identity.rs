@@ -279,7 +279,6 @@ mod tests {
         assert!(unhex::<2>("0aF").is_none() && unhex::<2>("0aFg").is_none());
     }
 
-    /// Regression: a broker that was killed and restarted at once found its directory locked, and gave up.
     #[test]
     fn lock_is_retried_until_it_is_released() {
         let mut attempts = 0;

@@ -229,7 +229,6 @@ mod tests {
 
     use super::*;
 
-    /// Regression: all shards took the same lock in each iteration while the clock was untrusted.
     #[test]
     fn untrusted_clock_is_read_without_the_lock() {
         let clock = SystemClock::for_cluster_member();

@@ -174,7 +174,6 @@ mod tests {
         }
     }
 
-    /// Regression: without a controller, topic-creating Metadata requests blocked their connections forever.
     #[tokio::test(start_paused = true)]
     async fn proposal_without_a_permit_fails_as_unavailable() {
         let metadata = StalledMetadata(Quorum::default(), AtomicUsize::new(0));

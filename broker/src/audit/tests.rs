@@ -164,7 +164,6 @@ fn full_queue_keeps_changes_and_reports_every_dropped_event() {
     assert_eq!(records.last().map(|it| &it["action"]), Some(&json!("audit.stop")));
 }
 
-/// Regression: one user's trims filled the queue, and the changes of all other users were dropped.
 #[test]
 fn changes_of_one_principal_leave_room_for_others() {
     let mut queue = Queue::new(BrokerId(1));

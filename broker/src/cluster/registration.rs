@@ -208,7 +208,6 @@ mod tests {
         }
     }
 
-    /// Regression: a late request from the previous process invalidated the registration permanently.
     #[tokio::test]
     async fn superseded_registration_is_renewed_with_the_current_suspects() {
         let metadata = SharedMetadata::new();
@@ -245,7 +244,6 @@ mod tests {
         kept.abort();
     }
 
-    /// Regression: a broker that ran out of file descriptors led and followed nothing until it was restarted.
     #[tokio::test]
     async fn a_broker_that_cannot_read_its_epoch_for_a_moment_registers_again() {
         let metadata = SharedMetadata::new();
@@ -271,7 +269,7 @@ mod tests {
         kept.abort();
     }
 
-    /// Regression: a broker restored from a backup became leader, and followers dropped acknowledged records.
+    /// If such a broker led, its followers would drop acknowledged records.
     #[tokio::test]
     async fn an_older_copy_of_a_directory_is_recognized_by_the_epoch_in_it() {
         let metadata = SharedMetadata::new();
@@ -303,7 +301,6 @@ mod tests {
         assert_eq!((serve(&copy, 6).await, suspects()), (7, vec![test_broker(0, 0).broker]));
     }
 
-    /// Regression: a dead process's request came after its successor served; intact replicas became suspect.
     #[tokio::test]
     async fn late_registration_request_is_rejected() {
         let metadata = SharedMetadata::new();

@@ -57,7 +57,6 @@ async fn printed_state(queue: &Queue<GroupMachine>) -> String {
     .await
 }
 
-/// Regression: the older topics replaced the newer ones, so groups lacked the new topic until the metadata changed again.
 #[tokio::test]
 async fn topic_created_during_an_update_of_the_topics_is_kept() {
     let broker = Broker::start(&SimDisk::new(1)).await;

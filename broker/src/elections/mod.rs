@@ -278,7 +278,6 @@ async fn elect_unclean(cluster: &ClusterView, image: &Image, id: TopicPartition,
 mod tests {
     use super::*;
 
-    /// Regression: a dry-run survey decided an election days later, after the chosen replica lost more data.
     #[test]
     fn a_finished_survey_expires_and_a_running_one_does_not() {
         let read = Ok(LogContents::default());

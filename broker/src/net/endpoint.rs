@@ -218,7 +218,6 @@ mod tests {
         member::open(dir, None).expect("it is there")
     }
 
-    /// Regression: loopback connections sent eleven 30 kB MTU probes, and Ethernet lost oversized probes.
     #[tokio::test]
     #[cfg_attr(not(target_os = "linux"), ignore = "needs the MTU of Linux's loopback")]
     async fn the_largest_datagram_is_found_with_few_probes() {
@@ -255,7 +254,6 @@ mod tests {
         }
     }
 
-    /// Regression: datagrams stayed at 1,200 bytes on a loopback with Ethernet's MTU, as benchmarks have it.
     #[test]
     #[ignore = "needs network namespaces"]
     fn datagrams_fill_a_lowered_mtu() {
@@ -267,7 +265,6 @@ mod tests {
         assert!(String::from_utf8_lossy(&output.stdout).contains("ok. 1 passed"), "{output:?}");
     }
 
-    /// Regression: only one reset was sent every 20 ms.
     #[tokio::test]
     async fn every_unknown_connection_of_a_burst_is_reset() {
         let dir = tempfile::tempdir().expect("a temporary folder");

@@ -350,7 +350,6 @@ async fn a_long_request_gets_time_for_a_slow_link() {
     assert_eq!(served.load(Ordering::Relaxed), 1);
 }
 
-/// Regression: a repair over a slow link timed out, and asked for the same frames again.
 #[tokio::test]
 async fn a_long_response_gets_time_for_a_slow_link() {
     let (_called, caller, _) = Cluster::new().server_and_caller();

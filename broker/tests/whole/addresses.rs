@@ -46,7 +46,6 @@ async fn a_dropped_broker_frees_its_addresses_before_its_directory() -> Result<(
     Ok(())
 }
 
-/// Regression: the handlers of other brokers' requests and the peer endpoint held each other until the process ended.
 #[tokio::test]
 async fn a_cancelled_start_frees_the_addresses() -> Result<()> {
     let mut nodes = EmbeddedCluster::start_nodes(2, |_, builder| builder).await?;

@@ -129,8 +129,7 @@ impl DiskHooks for SocketWatcher {
     }
 }
 
-/// A process that waits for a broker's data directory binds its addresses next. Regression: the broker's own
-/// handles kept the peer socket open until after the unlock, and a stop waited a second for it in vain.
+/// A process that waits for a broker's data directory binds its addresses next.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stopping_broker_closes_sockets_before_unlocking_its_directory() -> Result<()> {
     let (dir, watched) = (tempfile::tempdir()?, SocketWatcher::default());

@@ -92,7 +92,6 @@ async fn until_accepted(
     wait_until(what, async || Ok(send_heartbeat(client, heartbeat.clone()).await?.ok())).await
 }
 
-/// Regression: a coordinator that lost its partition while all brokers were up reported loading forever.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn member_continues_after_the_coordinator_moves() -> Result<()> {
     let cluster = Cluster::start().await?;
@@ -243,7 +242,6 @@ async fn list_groups(client: &RawClient) -> Result<Vec<(String, Vec<String>)>> {
     }
 }
 
-/// Regression: permission to consume a topic gave access to every group.
 #[tokio::test]
 async fn every_group_request_needs_join_permission() -> Result<()> {
     let (_broker, _dir, admin, anonymous) = start_with_anonymous().await?;
@@ -412,7 +410,6 @@ async fn names_with_control_characters_are_rejected() -> Result<()> {
     Ok(())
 }
 
-/// Regression: members waited forever, or every heartbeat reloaded the whole log.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn heartbeat_fails_while_too_few_replicas_are_in_sync() -> Result<()> {
     let mut cluster = Cluster::start().await?;

@@ -46,7 +46,6 @@ async fn anonymous_clients_are_accepted_when_enabled() -> Result<()> {
     Ok(())
 }
 
-/// Regression: a request started before a revocation and completed after it got a valid certificate.
 #[tokio::test]
 async fn a_revoked_administrator_gets_no_certificate_on_a_stream_that_was_open() -> Result<()> {
     let (_started, client) = start_connected().await?;

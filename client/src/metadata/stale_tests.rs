@@ -231,7 +231,6 @@ fn topic_id_byte(topic: &TopicMetadata) -> u8 {
     topic.id.as_bytes()[0]
 }
 
-/// Regression: the client took the outdated end if it arrived before the other brokers had named the successor.
 #[tokio::test]
 async fn the_end_of_a_leader_that_is_cut_off_counts_only_without_a_successor() {
     for (script, expected) in [(&[NEW_TOPIC][..], 1), (&[NEW_TOPIC, NEW_TOPIC], 2)] {

@@ -22,7 +22,7 @@ def check(quire: Quire, _command: list[object]) -> None:
 
 
 def recreate_topic(quire: Quire, topic: str) -> None:
-    """Regression: the new topic started at leader epoch 1, and librdkafka ignores an epoch below one that it has seen."""
+    """The new topic must continue the leader epochs, because librdkafka ignores an epoch below one that it has seen."""
     quire.create(topic)
     restart_leader(quire, topic)
     wait_for("a higher leader epoch", lambda: quire.topic(topic)["partitions"][0]["leader_epoch"] > 1)

@@ -145,7 +145,6 @@ async fn clock_ten_days_ahead_loses_no_record() -> Result<()> {
     Ok(())
 }
 
-/// Regression: certificates and append times stayed twenty years ahead, so no client could connect.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs libfaketime"]
 async fn standalone_recovers_from_start_with_wrong_clock() -> Result<()> {

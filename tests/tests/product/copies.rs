@@ -76,8 +76,7 @@ async fn restoring_old_snapshot_loses_no_acked_record() -> Result<()> {
     Ok(())
 }
 
-/// Regression: the controller remembered the broker's higher metadata offset and sent it nothing, so the
-/// broker stayed fenced until the controller restarted.
+/// The controller remembers a higher metadata offset of the broker than the restored directory has.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn restored_broker_catches_up_with_running_cluster() -> Result<()> {
@@ -108,7 +107,6 @@ async fn restored_broker_catches_up_with_running_cluster() -> Result<()> {
     Ok(())
 }
 
-/// Regression: the copy and the original took leadership from each other every few seconds.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn copy_of_running_broker_is_rejected() -> Result<()> {

@@ -141,7 +141,6 @@ async fn hand_over_with_hung_disk(hang: impl FnOnce(u32) -> Result<FailingSyncs>
     recover_and_verify(scenario).await
 }
 
-/// Regression: this was reported as a full disk, and the replicas stayed suspect until a restart.
 #[cfg(target_os = "linux")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]

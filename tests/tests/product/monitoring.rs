@@ -158,7 +158,7 @@ async fn broker_failures_fire_alerts() -> Result<()> {
     prometheus.wait_for_result(r#"absent(ALERTS{severity="critical"})"#).await?;
     let query = r#"sum(quire_topic_produce_bytes_total{topic="orders"}) == sum(quire_principal_produce_bytes_total) > 0"#;
     prometheus.wait_for_result(query).await?;
-    // Regression: a scrape wrote to the offsets topic.
+    // A scrape must not write to the offsets topic.
     prometheus.wait_for_result("count(idelta(quire_log_bytes[1m]) == 0) == 3").await?;
     let mut recording = RecordedScrapes::default();
     operator.wait_for_status_text("all well").await?;

@@ -92,8 +92,7 @@ async fn read_in_group(mut member: GroupConsumer, offset: Offset) -> Result<Offs
     first.context("a record was read")
 }
 
-/// Regression: a deposed leader reported the committed offset as out of range, so the member reset to that
-/// leader's log end and consumed records twice.
+/// If the deposed leader reported the committed offset as out of range, the member would consume records twice.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn deposed_leader_does_not_rewind_group() -> Result<()> {
@@ -138,7 +137,6 @@ async fn deposed_leader_does_not_rewind_group() -> Result<()> {
     Ok(())
 }
 
-/// Regression: building a consumer failed at once without a leader, despite its retry timeout.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn a_consumer_that_is_built_during_a_failover_waits_for_the_leader() -> Result<()> {

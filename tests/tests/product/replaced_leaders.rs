@@ -88,7 +88,6 @@ async fn read_end(client: &Client) -> Result<Offset> {
         .await
 }
 
-/// Regression: the first accepted heartbeat ended the outage, although the metadata arrived later.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_whose_link_returns_serves_no_key_until_its_metadata_have_caught_up() -> Result<()> {
     let mut scenario = Scenario::start(false).await?;
@@ -97,7 +96,7 @@ async fn a_leader_whose_link_returns_serves_no_key_until_its_metadata_have_caugh
     scenario.set_links(Conditions::CUT);
     let written = scenario.overwrite().await?;
     scenario.operator.ensure_logged_once(leader.0.into(), "may be cut off from the others").await?;
-    // Regression: once it had given up on the controller, it reported its own end, and accepted trims that its successor never saw.
+    // A leader that has given up on the controller must not report its own end, or accept trims that its successor never sees.
     let trim = trimmer.admin().plan_trim(TOPIC, [(PARTITION, written)]).await;
     assert_eq!((read_end(&lister).await? > written, trim.is_err()), (true, true));
     scenario.set_links(Conditions::default());
@@ -118,7 +117,7 @@ async fn a_leader_whose_link_returns_serves_no_key_until_its_metadata_have_caugh
     }
 }
 
-/// Regression: the process served requests before its heartbeat task had noticed the expired session.
+/// A process that resumes serves requests before its heartbeat task notices the expired session.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_paused_leader_reports_no_outdated_value_end_or_conflict_when_it_resumes() -> Result<()> {
     let mut scenario = Scenario::start(false).await?;
@@ -142,7 +141,7 @@ async fn a_paused_leader_reports_no_outdated_value_end_or_conflict_when_it_resum
     Ok(())
 }
 
-/// Regression: a controller that was cut off accepted its own heartbeats, and so kept its session after it was replaced.
+/// A controller that is cut off still accepts its own heartbeats.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_controller_that_is_cut_off_serves_no_key_once_it_is_replaced() -> Result<()> {
     let mut scenario = Scenario::start(true).await?;
@@ -170,7 +169,7 @@ async fn one_lookup_of_the_end_outlasts_the_loss_of_the_controller() -> Result<(
     Ok(())
 }
 
-/// Regression: the old leader still had its lease. The long session keeps that so for the whole test.
+/// The old leader still has its lease. The long session keeps that so for the whole test.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_has_missed_a_planned_change_serves_no_key() -> Result<()> {
     let mut scenario = Scenario::start_with(false, &["QUIRE_CLUSTER_SESSION_MS=60000"]).await?;

@@ -67,7 +67,6 @@ impl Scenario {
     }
 }
 
-/// Regression: the next transaction continued the one whose abort marker the partition lacked, and committed its record.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_later_transaction_does_not_commit_aborted_records() -> Result<()> {
     let scenario = Scenario::start().await?;
@@ -87,7 +86,6 @@ async fn a_later_transaction_does_not_commit_aborted_records() -> Result<()> {
     Ok(())
 }
 
-/// Regression: the partition fenced every producer of the id, until the coordinator had counted up to the partition's epoch.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_transactional_id_outlasts_an_older_copy_of_its_coordinator() -> Result<()> {
     let scenario = Scenario::start().await?;
@@ -101,7 +99,6 @@ async fn a_transactional_id_outlasts_an_older_copy_of_its_coordinator() -> Resul
     scenario.commit("after").await
 }
 
-/// Regression: the group's members waited for the offset forever, and the status said that all is well.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_status_names_a_hanging_offset_until_the_group_is_reset() -> Result<()> {
     let scenario = Scenario::start().await?;

@@ -63,7 +63,6 @@ async fn a_waiting_commit_names_each_partition_with_its_reason() -> Result<()> {
     ensure_contains(operator.run(&format!("transaction describe {ID}")).await?, "complete-commit").map(drop)
 }
 
-/// Regression: the marker counted as written, so the committed transaction hung in the undeleted topic.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_deleted_topic_without_a_leader_gets_its_marker_unless_it_is_purged() -> Result<()> {
     // The drill's brokers delete topics for good.

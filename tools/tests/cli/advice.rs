@@ -18,7 +18,6 @@ pub fn paste(home: &Home, line: &str) -> String {
     text(&ended.stdout)
 }
 
-/// Regression: advice dropped `--profile staging`, so pasting it removed the protection of production's topic.
 #[test]
 fn pasted_advice_leaves_the_default_cluster_alone() {
     let production = Dev::start();
@@ -72,7 +71,6 @@ fn pasted_advice_leaves_the_default_cluster_alone() {
     assert!(unknown.contains("quire group list --profile staging"), "{unknown}");
 }
 
-/// Regression: the command that a second cluster's broker prints at its start overwrote the only profile of the first.
 #[test]
 fn a_replaced_profile_of_another_cluster_is_kept() {
     let home = Home::new();

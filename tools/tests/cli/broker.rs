@@ -120,7 +120,6 @@ fn dev_kafka_listener_is_loopback_only() {
     assert!(refused.contains("other machines can connect to 0.0.0.0:9092"), "{refused}");
 }
 
-/// Regression: a mistyped --data silently created a broker, and a standalone one printed no way to connect.
 #[test]
 fn new_data_directory_is_logged_and_provides_profile() {
     let home = Home::new();
@@ -145,7 +144,6 @@ fn new_data_directory_is_logged_and_provides_profile() {
     }
 }
 
-/// Regression: a broker with a full disk exited instead of serving reads.
 #[test]
 fn broker_starts_despite_unwritable_profile() {
     let home = Home::new();

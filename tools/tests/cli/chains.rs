@@ -25,7 +25,6 @@ pub fn company_ca_chain() -> (String, String) {
     (root.pem(), key.serialize_pem() + &leaf.pem() + &middle.pem())
 }
 
-/// Regression: the check passed, but librdkafka failed with the printed settings.
 #[test]
 fn a_missing_root_is_named_or_taken_from_a_file_or_the_system() {
     let (home, (root_pem, identity)) = (Home::new(), company_ca_chain());
@@ -74,7 +73,6 @@ fn a_missing_root_is_named_or_taken_from_a_file_or_the_system() {
     home.expect_failure(&["kafka", "check", &at, "--ca-file", path(&root)], 2);
 }
 
-/// Regression: the check read none of the files.
 #[test]
 fn the_check_names_a_certificate_that_cannot_be_used() {
     let (home, (root, identity)) = (Home::new(), company_ca_chain());
@@ -99,7 +97,6 @@ fn the_check_names_a_certificate_that_cannot_be_used() {
     );
 }
 
-/// Regression: after an unannounced change, the profile from the data directory was refused too.
 #[test]
 fn profiles_follow_a_change_of_the_companys_authority() {
     let home = Home::new();

@@ -110,7 +110,6 @@ fn a_copy_leaves_the_archive_of_a_stopped_original_alone_until_it_is_enabled() {
     start(&copy, &bucket, "1").home.stdout(&words("archive checkpoint"));
 }
 
-/// Regression: the original said "all well" after a snapshot of it had purged a topic from the archive.
 #[test]
 #[ignore = "slow; the gate runs it in cli-tests"]
 fn the_original_reports_that_a_snapshot_has_changed_its_archive() {

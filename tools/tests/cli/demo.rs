@@ -65,7 +65,6 @@ fn ctrl_c_interrupts_the_demo() {
     assert_eq!(fs::read_dir(home.path()).expect("it is there").count(), 0, "its broker's folder is gone");
 }
 
-/// Regression: the folder was removed while the starting broker still wrote into it.
 #[test]
 fn a_signal_during_the_start_leaves_no_folder() {
     for file in ["lock", "tls", "broker", "metadata", "metadata/journal", "metadata/vote"] {

@@ -10,7 +10,6 @@ use crate::support::{Dev, Home, path, text};
 const DEV_ARGS: [&str; 8] =
     ["dev", "--json", "--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0", "--no-kafka", "--no-console"];
 
-/// Regression: an ephemeral broker deleted the profile `dev` and left no default.
 #[test]
 fn an_ephemeral_broker_restores_profiles_and_the_default() {
     let dev = Dev::start_in(Home::new(), &[]);

@@ -104,7 +104,6 @@ fn check_repaired(three: &ThreeBrokers) {
     assert_eq!(consume_values(&three.home, "5"), format!("{INTACT_VALUES}5 sixth\n"));
 }
 
-/// Regression: an empty replica was elected, and the damaged one deleted its log to follow it.
 #[test]
 #[ignore = "slow"]
 fn the_replica_with_the_most_intact_records_is_shown_and_elected() {
@@ -129,7 +128,6 @@ fn the_replica_with_the_most_intact_records_is_shown_and_elected() {
     check_repaired(&three);
 }
 
-/// Regression: the status did not name the setting, and advised starting brokers although all were running.
 #[test]
 #[ignore = "slow; the gate runs it in cli-tests"]
 fn the_status_explains_an_outage_after_all_replicas_crash_with_interval_syncs() {
@@ -256,7 +254,7 @@ fn damaged_sole_replica_accepts_writes_after_unclean_election() {
     assert!(dev.home.expect_failure(&consume, 1).contains("damaged"));
     assert!(dev.home.expect_failure(&["produce", "orders", "refused"], 1).contains("--unclean"));
 
-    // Regression: after a restart, damage found by a reader was no longer reported, but writes still failed.
+    // Damage that a reader has found is still reported after a restart.
     dev.broker.signal(Signal::INT);
     dev.broker.end();
     let dev = Dev::start_in(dev.home, &["--data", path(&data)]);
@@ -273,7 +271,7 @@ fn damaged_sole_replica_accepts_writes_after_unclean_election() {
     assert_eq!(consume_values(home, "5"), format!("{INTACT_VALUES}5 sixth\n"));
     assert_eq!(home.status(&[])["recovering"], 0, "no follower could ever end the recovery");
 
-    // Regression: every restart raised the dismissed event again.
+    // A restart must not raise a dismissed event again.
     block_until("the event is dismissed", || {
         home.stdout_unchecked(&words("cluster dismiss --all")).contains("elected uncleanly")
     });
@@ -317,7 +315,6 @@ fn the_plan_and_the_status_say_what_an_unclean_election_does_to_transactions_key
     );
 }
 
-/// Regression: a replica being refetched exported nothing, although the election plan counted its records.
 #[test]
 fn export_reads_the_segments_that_a_reset_has_set_aside() {
     let home = Home::new();

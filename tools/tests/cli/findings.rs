@@ -63,7 +63,6 @@ fn every_check_has_an_entry_and_every_error_an_alert() {
     assert!(status.starts_with("all well\n") && !status.contains("rollback"), "{status}");
 }
 
-/// Regression: a possible loss was only "all well, but …" with the exit code 0, no metric showed it, and a restart erased it.
 #[test]
 #[cfg(target_os = "linux")]
 fn an_event_fails_the_status_and_outlasts_restarts_until_it_is_dismissed() {
@@ -102,7 +101,6 @@ fn a_topic_that_keeps_one_replica_in_a_grown_cluster_is_named_until_it_has_more(
     block_until("the finding ends", || !has_finding(&dev.home.status(&[]), "single-replica"));
 }
 
-/// Regression: each of these mistakes passed both commands, so a rolling restart carried it to every broker.
 #[test]
 #[ignore = "slow; the gate runs it in cli-tests"]
 fn a_wrong_address_fails_the_status_and_stops_a_rolling_restart() {

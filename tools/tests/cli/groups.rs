@@ -304,7 +304,6 @@ fn no_follow_stops_group_at_log_end() {
     assert_eq!((&described["lag"], &described["state"]), (&0.into(), &"empty".into()));
 }
 
-/// Regression: the member exited without leaving, so the group waited for its session timeout.
 #[test]
 fn member_leaves_on_closed_stdout_or_hangup() {
     let dev = Dev::start();

@@ -24,7 +24,6 @@ fn broker(status: &Value, id: u32) -> &Value {
     &status["brokers"][id as usize - 1]
 }
 
-/// Regression: a leader acknowledged records until it learned of its successor, which had not received them yet.
 #[test]
 #[ignore = "slow; the gate runs it in cli-tests"]
 fn planned_changes_of_leader_lose_no_record_with_acks_1() {
@@ -78,7 +77,6 @@ fn planned_changes_of_leader_lose_no_record_with_acks_1() {
     });
 }
 
-/// Regression: the broker dropped both healthy followers and refused records. As the controller, it fenced them.
 #[test]
 #[ignore = "slow; the gate runs it in cli-tests"]
 fn a_broker_with_a_closed_peer_port_hands_over_its_partitions() {
@@ -111,7 +109,6 @@ fn a_broker_with_a_closed_peer_port_hands_over_its_partitions() {
     assert_eq!(three.home.stdout(&words("consume t --no-follow")), "x\n".repeat(6));
 }
 
-/// Regression: the broker remembered itself as the controller, and the new one called its old address.
 #[test]
 #[ignore = "slow; the gate runs it in cli-tests"]
 fn a_former_controller_rejoins_from_another_address() {
@@ -152,7 +149,7 @@ fn a_drain_lasts_only_if_it_is_kept() {
     assert!(!has_finding(&three.status(1), "broker-out-of-service"));
 }
 
-/// Regression: the rebalance waited forever for partitions whose only replica was lost, and rebuilt no others.
+/// A rebalance must not wait for partitions whose only replica is lost.
 #[test]
 #[ignore = "slow; the gate runs it in cli-tests"]
 fn a_lost_disk_is_replaced_by_following_the_advice() {

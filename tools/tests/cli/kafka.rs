@@ -94,7 +94,6 @@ fn five_thousand_idle_connections_cost_little_memory_and_no_time() {
     assert!(fastest < Some(&Duration::from_millis(10)));
 }
 
-/// Regression: idle connections used all descriptors, so no log could create a segment.
 #[test]
 fn idle_connections_leave_descriptors_for_the_logs() {
     let (home, free) = (Home::new(), "127.0.0.1:0");

@@ -26,7 +26,6 @@ fn status_names_a_broken_link_until_it_is_repaired() {
     three.wait_for_status(controller, "the link works", is_repaired);
 }
 
-/// Regression: a creation waited only for the responding broker, so the next request could reach one that lacked the topic.
 #[test]
 #[ignore = "slow; the gate runs it in cli-tests"]
 fn new_partitions_are_open_on_a_distant_replica() {

@@ -64,7 +64,6 @@ fn a_whole_data_directory_is_inspected_and_verified() {
     );
 }
 
-/// Regression: the broker logged the old name, also in the command that it advised.
 #[test]
 fn a_renamed_topic_has_its_new_name_in_log_lines_and_on_disk() {
     let data = Home::new();
@@ -84,7 +83,6 @@ fn a_renamed_topic_has_its_new_name_in_log_lines_and_on_disk() {
     assert!(dev.home.stdout_unchecked(&["log", "inspect", path(data.path())]).contains("new/1"));
 }
 
-/// Regression: a broker whose journal was deleted after a crash said "all well".
 #[test]
 fn a_missing_journal_is_reported_until_the_operator_accepts_the_loss() {
     let data = Home::new();

@@ -17,7 +17,6 @@ pub fn fetch_admin_page(admin: impl ToSocketAddrs, path: &str) -> Option<(bool, 
     Some((answer.starts_with("HTTP/1.1 200"), answer.split_once("\r\n\r\n")?.1.to_owned()))
 }
 
-/// Regression: `/readyz` returned 200 during catch-up, so stopping the next broker blocked all writes.
 #[test]
 #[ignore = "slow; the gate runs it in cli-tests"]
 fn the_next_broker_may_stop_only_once_the_last_one_is_in_sync() {
@@ -60,7 +59,6 @@ fn the_next_broker_may_stop_only_once_the_last_one_is_in_sync() {
     three.home.stdout(&["produce", "t", "written"]);
 }
 
-/// Regression: `--wait` began only after the first connection, so a script could not start brokers and then wait for them.
 #[test]
 fn cluster_ready_waits_for_brokers_that_do_not_listen_yet() {
     let mut three = ThreeBrokers::start();
@@ -74,7 +72,6 @@ fn cluster_ready_waits_for_brokers_that_do_not_listen_yet() {
     assert!(ended.status.success(), "{}", text(&ended.stderr));
 }
 
-/// Regression: these commands failed with an unknown outcome when their request was forwarded to a controller that had just failed.
 #[test]
 #[ignore = "slow; the gate runs it in cli-tests"]
 fn repeatable_topic_changes_survive_the_loss_of_the_controller() {
@@ -118,7 +115,6 @@ fn end_offsets_of_a_broker_that_is_cut_off_come_with_a_warning() {
     quire_test_support::block_until("the consumer warns", || warns(&three));
 }
 
-/// Regression: the status showed the isolated broker's stale metadata, in which it still led.
 #[test]
 #[ignore = "slow; the gate runs it in cli-tests"]
 fn commands_are_not_misled_by_a_broker_that_is_cut_off() {
@@ -157,7 +153,6 @@ fn commands_name_a_lost_quorum_and_count_the_partitions_of_silent_leaders() {
     assert!(notes.starts_with("warning: broker 1 reaches no quorum; most brokers may be down"), "{notes}");
 }
 
-/// Regression: each command waited two seconds for the fenced broker.
 #[test]
 #[ignore = "slow; the gate runs it in cli-tests"]
 fn no_command_waits_for_a_fenced_broker() {
@@ -183,7 +178,6 @@ fn no_command_waits_for_a_fenced_broker() {
     }
 }
 
-/// Regression: a command waited for the handshake with the old coordinator to time out.
 #[test]
 #[ignore = "slow; the gate runs it in cli-tests"]
 fn a_client_stops_connecting_to_a_broker_that_is_fenced_meanwhile() {

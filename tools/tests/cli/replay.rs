@@ -104,7 +104,6 @@ fn dry_run_estimates_records_and_duration() {
     );
 }
 
-/// Regression: nearly all records went to one or two partitions.
 #[test]
 fn records_without_a_key_are_spread_over_all_partitions() {
     const RECORDS: u64 = 12_000;

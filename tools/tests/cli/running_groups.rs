@@ -291,7 +291,6 @@ fn an_undo_restores_the_offsets_of_a_stopped_group_and_can_be_undone() {
     assert!(repeated.contains("has no reset left to undo"), "{repeated}");
 }
 
-/// Regression: an undo replaced the whole last reset, also its part for a topic that was deleted at that moment.
 #[test]
 fn an_undo_keeps_the_part_of_a_deleted_topic_for_its_undeletion() {
     let dev = Dev::with_partitions("orders", "1");

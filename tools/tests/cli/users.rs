@@ -62,7 +62,7 @@ fn a_revoked_administrator_gets_in_again_with_the_data_directory() {
     assert_private(&data);
 }
 
-/// Regression: a second `user create billing > billing.toml` emptied the valid profile.
+/// A second `user create billing > billing.toml` would empty the valid profile.
 #[test]
 fn out_writes_a_profile_and_a_failure_destroys_nothing() {
     let Dev { home, broker: _broker, .. } = Dev::start();

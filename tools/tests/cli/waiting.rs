@@ -22,7 +22,6 @@ fn waiting_for_silent_broker_is_reported() {
     assert_eq!(ended.status.code(), Some(3), "{}", text(&ended.stderr));
 }
 
-/// Regression: produce was silent for 30 s while its broker was down or returned retriable errors.
 #[test]
 fn blocked_produce_reports_cause_and_hint() {
     let dev = Dev::with_topic("t");
@@ -37,7 +36,6 @@ fn blocked_produce_reports_cause_and_hint() {
     assert!(advice.starts_with("  check that the broker"), "{advice}");
 }
 
-/// Regression: a member was silent until its session ended, so an outage looked like an idle topic.
 #[test]
 fn a_member_of_a_group_reports_an_outage() {
     let dev = Dev::with_topic("t");

@@ -62,7 +62,6 @@ fn a_large_amount_is_not_starved_by_small_ones_of_any_larger_user() {
     }
 }
 
-/// Regression: small reads and batches on a connection's other streams kept a large one waiting forever.
 #[test]
 fn a_large_amount_is_not_starved_by_small_ones_of_its_connection() {
     let account = test_budget().open_account("a");

@@ -115,7 +115,7 @@ mod tests {
         assert_eq!(peer.lag_deadline(LAG_MAX), None);
     }
 
-    /// Regression: a change of the metadata between a follow request and its first report counted the whole idle time as lag.
+    /// The idle time before a follow request is no lag, even if the metadata changes before the first report.
     #[test]
     fn a_new_follow_request_of_an_idle_partition_starts_no_earlier_lag() {
         let mut peer = caught_up_follower();

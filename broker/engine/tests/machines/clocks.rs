@@ -90,7 +90,6 @@ fn verdicts_wait_one_session_for_missing_clocks() {
     assert_eq!(shows(9002, 2, 0), ClockStatus::Right, "it was set right");
 }
 
-/// Regression: after a power loss, the first broker back had a clock a day ahead, and deleted live records.
 #[test]
 fn a_clock_is_not_trusted_while_all_other_brokers_are_away() {
     let mut shows = skew_checker(image_with_fenced(1, 2));
@@ -103,8 +102,7 @@ fn a_clock_is_not_trusted_while_all_other_brokers_are_away() {
     assert_eq!(shows(3_600_010, 2, DAY_MS), ClockStatus::Right);
 }
 
-/// Regression: after a suspend, the broker with the first heartbeat lost its leaderships, because only its
-/// clock appeared to have jumped.
+/// After a suspend, the broker with the first heartbeat seems to be the only one whose clock has jumped.
 #[test]
 fn a_jump_of_all_clocks_makes_none_wrong() {
     let mut shows = skew_checker(image_with_brokers(3));
@@ -136,8 +134,7 @@ fn a_clock_is_trusted_once_others_confirm_it_and_not_after_it_jumped() {
     assert!(!clock.is_trusted(time_ms(3001)));
 }
 
-/// Regression: a leader whose clock had just jumped back gave the first records of an empty log append times
-/// of days ago, and the next leader deleted them as expired.
+/// The next leader would delete records with append times of days ago as expired.
 #[test]
 fn timestamps_do_not_follow_a_backward_jump() {
     let mut stamp = timestamp_generator();
@@ -149,8 +146,6 @@ fn timestamps_do_not_follow_a_backward_jump() {
     assert_eq!(stamp(5000, -DAY_MS, None), -DAY_MS, "the others confirm it: it was ahead before");
 }
 
-/// Regression: a broker's clock jumped back right after startup. It led before its clock was compared, and
-/// the next leader deleted its records as expired.
 #[test]
 fn timestamps_do_not_follow_a_backward_jump_before_the_first_verdict() {
     let mut stamp = timestamp_generator();
@@ -191,8 +186,7 @@ fn a_standalone_broker_that_starts_long_after_its_last_start_waits_too() {
     assert!(!is_trusted(-DAY_MS), "the clock is behind, or was ahead");
 }
 
-/// Regression: a broker started with a clock eight days behind, and led until it was relieved a session
-/// later. After a restart only the append times gave the age of its records, and retention deleted them.
+/// After a restart, only the append times give the age of the records.
 #[test]
 fn clock_that_starts_behind_uses_the_time_of_the_other_brokers() {
     let (right, behind) = (Timestamp(1_700_000_000_000), Timestamp(1_699_300_000_000));
@@ -242,8 +236,6 @@ fn appends_wait_for_the_first_conclusive_clock_verdict() {
     }
 }
 
-/// Regression: a broker with a clock behind was elected, and the controller changed before the verdict. The
-/// new controller assumed a recent jump, and waited another session.
 #[test]
 fn a_new_controller_reports_a_clock_that_is_behind_as_soon_as_it_has_the_others() {
     let image = image_with_brokers(3);

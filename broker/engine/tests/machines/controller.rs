@@ -176,7 +176,6 @@ fn partitions_spread_over_racks_and_brokers() {
     assert_eq!(image.replica_counts().into_values().collect::<Vec<_>>(), [6; 6]);
 }
 
-/// Regression: new topics got leaders 0/3/3 while one broker led more older partitions than the others.
 #[test]
 fn the_leaders_of_a_new_topic_spread_whatever_the_brokers_lead_already() {
     let mut controller = controller_with_brokers(1, 1);

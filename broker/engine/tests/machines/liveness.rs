@@ -201,7 +201,6 @@ fn a_broker_that_wants_to_stop_is_drained_again_with_every_heartbeat() {
     assert_eq!(harness.handle(seconds(2), Input::Heartbeat(stopping)), [drain]);
 }
 
-/// Regression: a broker with a full disk kept its leaderships and rejected records, while others had space.
 #[test]
 fn a_broker_that_cannot_write_is_relieved_until_it_can() {
     let mut harness = Harness::new();
@@ -247,7 +246,6 @@ fn a_broker_that_stays_drained_is_relieved_once_after_each_change() {
     }
 }
 
-/// Regression: a broker whose clock was ten days ahead stayed leader, and gave records that time.
 #[test]
 fn a_broker_with_a_wrong_clock_is_relieved_until_the_clock_is_right() {
     let mut harness = Harness::new();

@@ -76,7 +76,6 @@ fn gap(mut counts: Vec<usize>) -> usize {
     counts[counts.len() - 1] - counts[0]
 }
 
-/// Regression: every partition of a new topic landed on the broker that had joined last.
 #[test]
 fn new_topic_and_added_partitions_are_spread_evenly() {
     for seed in SEEDS {

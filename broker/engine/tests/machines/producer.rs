@@ -218,8 +218,7 @@ fn truncation_beyond_the_window_needs_a_rebuild() {
     assert_eq!(partition.produce(batch(1, 0, 1, 1)), forgotten_error(1, 2, 1), "refused rather than guessed");
 }
 
-/// Regression: a whole window was truncated, and then the batch before it, which was no longer cached. The
-/// expected sequence stayed too high, and a batch was appended after a gap.
+/// The batch before a truncated window is no longer cached, so the expected sequence is unknown.
 #[test]
 fn second_truncation_below_the_window_needs_a_rebuild() {
     let mut partition = Partition::with_batches(4);
@@ -266,7 +265,7 @@ fn a_follower_keeps_producers_whose_batches_have_just_arrived_however_old_they_s
     assert_eq!(partition.produce(batch(2, 0, 0, 1)), partition.duplicate_of(1));
 }
 
-/// Regression: an idle Kafka producer was rejected after ten minutes, which is fatal for most Kafka clients.
+/// A rejection of an idle producer is fatal for most Kafka clients.
 #[test]
 fn unknown_kafka_producer_may_start_at_any_sequence() {
     let mut partition = Partition { unknown: UnknownProducerPolicy::Append, ..Partition::new() };
@@ -308,7 +307,6 @@ fn batches_after_a_rejected_one_are_postponed() {
     assert_eq!(partition.produce(batch(1, 1, 0, 5)), APPENDED, "a later epoch restarts at zero");
 }
 
-/// Regression: the 1,025th short-lived client blocked a partition for ten minutes.
 #[test]
 fn new_producer_evicts_the_least_recently_active_one() {
     let mut partition = Partition::new();

@@ -163,8 +163,6 @@ fn rejected_append_fails_later_entries_but_not_earlier_ones() {
     assert_eq!(single.topic_names(), ["a", "b"]);
 }
 
-/// Regression: two consecutive entries were rejected, and the leader decided a new request in between. It
-/// attributed the second rejection to that request, and reported a failure for a change that took effect.
 #[test]
 fn second_rejected_append_does_not_fail_a_newer_decision() {
     let mut single = SingleNode::active_controller();

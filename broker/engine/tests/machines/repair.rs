@@ -82,7 +82,6 @@ fn only_other_frames_of_a_complete_replica_cause_a_refetch() {
     }
 }
 
-/// Regression: a follower sent a frame that it had yet to truncate. The only intact replica could not continue it, and was rejected.
 #[test]
 fn a_replica_is_not_rejected_for_the_earlier_frames_of_another() {
     let mut repair = HoleRepair::default();

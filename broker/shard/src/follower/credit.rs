@@ -192,7 +192,6 @@ mod tests {
         Vec::from_iter((0..count).map(|_| CreditWindow::new(Arc::clone(pool))))
     }
 
-    /// Regression: a partition's window was the pool divided by all partitions, however few of them had records.
     #[test]
     fn a_busy_partition_gets_the_largest_window_beside_empty_ones() {
         let mut windows = windows_of(&CreditPool::new(POOL_BYTES), 3000);

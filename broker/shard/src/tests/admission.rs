@@ -100,7 +100,7 @@ fn batches_and_markers_of_one_round_are_decided_in_order() {
     assert_eq!(rig.memory_in_use(), 0);
 }
 
-/// Regression: a restored coordinator repeated the commit marker of a later transaction, and so committed aborted records.
+/// A restored coordinator can repeat such a marker, which must not commit aborted records.
 #[test]
 fn the_commit_marker_of_a_later_transaction_aborts_the_open_one() {
     for (epoch, stored) in [(1, TransactionOutcome::Commit), (2, TransactionOutcome::Abort)] {
@@ -141,8 +141,6 @@ fn a_batch_that_the_coordinator_did_not_confirm_holds_back_the_later_ones() {
     assert_eq!(results, [Ok(0), Ok(1)]);
 }
 
-/// Regression: a first batch was rejected because the leadership changed. The second arrived in the new leader epoch, and was appended
-/// before it.
 #[test]
 fn a_batch_that_a_change_of_leader_rejected_holds_back_the_later_ones() {
     let reelected = single_replica(LeaderEpoch(2));
@@ -168,8 +166,7 @@ fn a_batch_that_a_change_of_leader_rejected_holds_back_the_later_ones() {
     }
 }
 
-/// Regression: the retry of an appended batch was rejected, and another leader acknowledged it. This replica then waited for that batch
-/// again, and rejected all later ones.
+/// Another leader may have acknowledged the duplicate, so its producer never sends it again.
 #[test]
 fn a_rejected_duplicate_does_not_hold_back_the_next_batch() {
     let mut rig = Rig::with_open_transaction();

@@ -181,7 +181,7 @@ fn an_idle_follower_sends_a_new_request_to_give_up_a_window_that_the_pool_needs(
     }
 }
 
-/// Regression: the replica rejoined the ISR before it had stored a trim. The deleted records returned when it became the leader.
+/// Otherwise the deleted records would return when the replica leads.
 #[test]
 fn a_replica_that_missed_a_trim_reports_once_it_has_stored_the_log_start() {
     for (is_in_sync, is_disk_stuck) in [(false, false), (false, true), (true, false)] {

@@ -29,7 +29,6 @@ fn a_handover_waits_for_acknowledged_batches_and_holds_back_later_acknowledgemen
     assert_eq!(stream.take_offsets(), [Ok(2)]);
 }
 
-/// Regression: a repeated announcement waited only for the batches before the first one.
 #[test]
 fn a_repeated_announcement_waits_for_batches_that_were_acknowledged_meanwhile() {
     let mut rig = Rig::with_first_record(TopicConfig { min_insync_replicas: 2, ..TopicConfig::default() });
@@ -47,7 +46,6 @@ fn a_repeated_announcement_waits_for_batches_that_were_acknowledged_meanwhile() 
     assert!(!announce(&mut rig).is_closed());
 }
 
-/// Regression: a broker that started to lead just after the announcement acknowledged batches that its successor lacked.
 #[test]
 fn an_announcement_holds_for_a_leadership_that_begins_later() {
     let mut rig = Rig::with_first_record(TopicConfig::default());

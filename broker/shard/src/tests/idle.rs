@@ -68,7 +68,6 @@ fn rig_with_quiet_logs(count: u32, open_logs_max: usize) -> (Rig, Vec<PartitionH
     (rig, logs)
 }
 
-/// Regression: a log wrote a checkpoint after 20 idle seconds, so each of its records cost eleven syncs.
 #[test]
 fn a_record_of_a_quiet_log_costs_one_sync() {
     let (mut rig, logs) = rig_with_quiet_logs(1, 1);
@@ -113,7 +112,6 @@ fn an_idle_log_writes_its_checkpoint_for_many_bytes_or_after_an_hour() {
     assert_eq!(next_round(&mut rig).1, [0]);
 }
 
-/// Regression: each log had a budget of its own, so a start rewrote up to 64 MiB for every busy partition.
 #[test]
 fn busy_logs_share_one_budget_for_their_recovery() {
     let mut rig = Rig::unopened(SimDisk::new(1), TopicConfig::default(), LeaderEpoch(1));

@@ -351,7 +351,6 @@ fn damage_that_ends_a_rebuild_makes_the_replica_suspect() {
     assert!(matches!(rig.shard.take_outgoing()[..], [Outgoing::ReportSuspect { partition: PARTITION, .. }]));
 }
 
-/// Regression: a replica gave up the repair of a marker, and then described its transaction as open.
 #[test]
 fn state_that_a_hole_cut_short_is_not_described_after_the_repair_is_given_up() {
     let mut rig = follower_with_long_tail();
@@ -436,7 +435,6 @@ fn batch_truncated_during_shutdown_is_not_a_duplicate() {
     }
 }
 
-/// Regression: a service created a producer for each request, and their state outgrew the broker's memory limit.
 #[test]
 fn a_flood_of_producers_evicts_only_those_of_its_user() {
     let mut rig = Rig::with_first_record(TopicConfig::default());

@@ -59,7 +59,7 @@ fn refusal_never_suggests_a_permission_on_everything() {
     assert_eq!(message, "\"ops\" may not join group \"*\"; only a permission on all names covers this one");
 }
 
-/// Regression: permission to consume all topics allowed reading every group's offsets.
+/// They hold every group's offsets.
 #[test]
 fn only_administrators_read_internal_topics() {
     let image = image_with(&[

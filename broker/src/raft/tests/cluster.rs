@@ -38,8 +38,6 @@ async fn any_node_can_propose_and_reads_its_own_writes() {
     assert!(quorum.learners.is_empty() && quorum.applied > 6, "{quorum:?}");
 }
 
-/// Regression: the first group joined through several brokers at once. A slower broker responded that the
-/// offsets topic already exists, and the member gave up.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn concurrent_creation_of_the_offsets_topic_succeeds_everywhere() {
     let cluster = Cluster::start(16, steady_timing()).await;
@@ -82,7 +80,6 @@ async fn node_with_a_failed_log_reports_no_leader_and_the_quorum_continues() {
     assert!(!cluster.nodes[2].quorum().has_failed);
 }
 
-/// Regression: such a node applied no changes until a restart, although it had acknowledged nothing unsynced.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn node_recovers_from_a_full_disk_during_sync() {
     let mut cluster = Cluster::start(17, Timing { snapshot_entries: 8, ..test_timing() }).await;
@@ -157,8 +154,7 @@ async fn a_node_that_was_away_catches_up_by_the_log() {
     assert_eq!(cluster.topic_names(2).len(), 20);
 }
 
-/// Regression: a broker was restored from a backup, and its startup check timed out. The leader relied on the
-/// node's earlier acknowledgements, and never resent those entries.
+/// The startup check times out here, so the leader must not rely on the node's earlier acknowledgements.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_comes_back_from_an_older_copy_unnoticed_catches_up() {
     let mut cluster = Cluster::start(18, test_timing()).await;

@@ -6,7 +6,7 @@ use quire_storage::small_file::LoadError;
 
 use crate::raft::{FileError, RaftOpenError};
 
-/// Regression: a missing permission advised deleting the data directory, also where it had the only copy of the records.
+/// The directory can have the only copy of the records.
 #[test]
 fn only_detected_damage_advises_giving_up_the_directory() {
     let advises = |source| {

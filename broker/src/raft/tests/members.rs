@@ -48,7 +48,6 @@ async fn five_node_cluster(seed: u64) -> Cluster {
     cluster
 }
 
-/// Regression: a removed controller kept its vote and role but was cut off, so two brokers had no quorum.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_controller_is_removed_until_one_broker_is_left() {
     let cluster = Cluster::start(20, test_timing()).await;
@@ -95,7 +94,7 @@ async fn three_of_five_brokers_die_one_after_another() {
     create_with_retries(&cluster.nodes[4], "flights").await;
 }
 
-/// Regression: no leader completed its predecessor's joint consensus, so the voters never changed again.
+/// A leader must complete its predecessor's joint consensus, or the voters never change again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_interrupted_change_of_voters_is_completed() {
     let cluster = five_node_cluster(23).await;

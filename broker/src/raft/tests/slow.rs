@@ -19,7 +19,7 @@ async fn settled_cluster(seed: u64) -> (Cluster, [usize; 3]) {
     (cluster, [0, 1, 2].map(|step| (leader + step) % 3))
 }
 
-/// Regression: each vote arrived after its election had timed out, so there was no controller.
+/// Each vote arrives after the usual election timeout.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn slow_disks_elect_a_controller_whose_decisions_survive_a_power_loss() {
     for (is_candidate_slow, is_voter_slow) in [(false, true), (true, false), (true, true)] {
@@ -67,7 +67,7 @@ async fn a_follower_that_syncs_keeps_the_quorum_for_a_while_and_commits_nothing(
     proposal.abort();
 }
 
-/// Regression: a slow controller that had resigned sent its heartbeats to itself, and was fenced.
+/// A slow controller that has resigned would otherwise send its heartbeats to itself, and be fenced.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn heartbeats_go_to_a_new_controller_before_its_vote_is_stored() {
     let (cluster, [slow, others @ ..]) = settled_cluster(32).await;

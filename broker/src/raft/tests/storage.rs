@@ -127,7 +127,6 @@ async fn a_damaged_log_is_refused() {
     assert!(error.starts_with("the metadata log is damaged: "), "{error}");
 }
 
-/// Regression: each decision waited for the syncs of a checkpoint, so a failover on a slow disk took a minute.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_slow_disk_writes_no_checkpoints_and_still_detects_damage_to_the_last_entry() {
     for delay in [Duration::ZERO, Duration::from_millis(120)] {

@@ -248,7 +248,6 @@ fn a_log_of_more_segments_than_descriptors_is_recovered() {
     assert_eq!(written, 2, "those of the active segment; recovery wrote the others");
 }
 
-/// Regression: every recovery stored the indexes, the epochs and the checkpoint again, even if they had not changed.
 #[test]
 fn a_recovery_rewrites_no_file_if_the_log_ends_at_its_checkpoint() {
     let mut harness = filled_log();

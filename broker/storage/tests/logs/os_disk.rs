@@ -263,7 +263,6 @@ fn intact_prefix_of_a_truncated_segment_file_is_served() {
     }
 }
 
-/// Regression: the read returned no frame and no error, so a caller repeated it forever, or took it for the end of the log.
 #[test]
 fn the_latest_append_is_damaged_if_its_file_was_cut_before_it() {
     let dir = tempfile::tempdir().expect("a directory");

@@ -97,7 +97,7 @@ async fn topic_overrides_are_exactly_the_settings_that_were_set() -> Result<()> 
     Ok(())
 }
 
-/// Regression: one rejected setting made MirrorMaker 2 use defaults, so a compacted topic expired in a week.
+/// One rejected setting makes MirrorMaker 2 use the defaults, so a compacted topic would expire in a week.
 #[tokio::test]
 async fn every_value_that_kafka_accepts_is_read_back() -> Result<()> {
     let (_broker, mut client) = start_connected().await?;

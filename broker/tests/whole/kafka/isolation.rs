@@ -1,4 +1,4 @@
-//! Regression: a broker without a controller claimed to be leader forever, so clients never tried another.
+//! A broker that is cut off from its cluster sends Kafka's clients to the other brokers.
 
 use std::io::{self, IoSliceMut};
 use std::net::{SocketAddr, UdpSocket};
@@ -239,7 +239,7 @@ async fn isolated_broker_redirects_clients_until_it_reconnects() -> Result<()> {
     .await
 }
 
-/// Regression: a controller behind a firewall fenced the other brokers, and then named only itself, so its clients never left it.
+/// A controller behind a firewall fences the other brokers, but its clients must still find them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn isolated_broker_also_lists_the_brokers_that_it_knows_as_fenced() -> Result<()> {
     let is_cut = Arc::new(AtomicBool::new(false));
@@ -262,7 +262,7 @@ async fn isolated_broker_also_lists_the_brokers_that_it_knows_as_fenced() -> Res
     Ok(())
 }
 
-/// Regression: these fetches got OFFSET_NOT_AVAILABLE, which Kafka's leaders never return for a fetch. It ends kafka-go's loop.
+/// Kafka's leaders never return OFFSET_NOT_AVAILABLE for a fetch, and that code ends kafka-go's loop.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_with_an_unconfirmed_end_answers_fetches_with_codes_that_all_clients_retry() -> Result<()> {
     let is_cut = Arc::new(AtomicBool::new(false));
@@ -379,7 +379,6 @@ async fn partitions_whose_replicas_all_lost_the_controller_are_still_served() ->
     Ok(())
 }
 
-/// Regression: the filter matched nothing in the outdated metadata, and the response reported success.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_broker_that_lacks_a_new_permission_does_not_report_its_deletion() -> Result<()> {
     let is_cut = Arc::new(AtomicBool::new(false));

@@ -29,7 +29,7 @@ async fn anonymous_clients_have_no_permissions_until_they_are_given() -> Result<
     let admin = RawClient::connect(&broker.broker).await?;
     admin.create_topic(TOPIC, &[]).await?;
     let mut client = Client::connect(&broker).await?;
-    // Regression: four announced requests of 64 MiB held all produce memory.
+    // Announced requests must not hold the produce memory.
     let mut greedy = Client::connect(&broker).await?;
     let long = request_with(7, Uuid::nil(), vec![vec![0; 15 << 20]; 2]);
     let bytes = frame(&long)?;

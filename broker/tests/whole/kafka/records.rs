@@ -290,7 +290,6 @@ async fn only_the_first_batch_may_exceed_fetch_limits() -> Result<()> {
     Ok(())
 }
 
-/// Regression: a new topic accepted the second batch, and then rejected the first permanently.
 #[tokio::test]
 async fn no_batch_overtakes_a_rejected_first_batch() -> Result<()> {
     let (_broker, mut client) = start_connected().await?;
@@ -303,8 +302,7 @@ async fn no_batch_overtakes_a_rejected_first_batch() -> Result<()> {
     Ok(())
 }
 
-/// Regression: a producer continued its sequence at the leader of a recreated topic, which rejected the first batch while it opened the
-/// log, and accepted the second. librdkafka then reported both as delivered.
+/// librdkafka would report both batches as delivered.
 #[tokio::test]
 async fn no_batch_overtakes_a_rejected_one_of_an_unknown_producer() -> Result<()> {
     let (_broker, mut client) = start_with_topic(&[]).await?;

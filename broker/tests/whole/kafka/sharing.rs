@@ -91,7 +91,6 @@ fn large_metadata_request(len: usize) -> MetadataRequest {
         .with_allow_auto_topic_creation(false)
 }
 
-/// Regression: four clients that announced 64 MiB each stopped all producers for 30 s.
 #[tokio::test]
 async fn announced_request_length_reserves_almost_no_memory() -> Result<()> {
     let (broker, mut tasks) = (start(SMALL_MEMORY_CONFIG).await?, JoinSet::new());

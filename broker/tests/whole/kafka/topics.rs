@@ -123,7 +123,7 @@ async fn topics_are_created_with_kafkas_settings_and_deleted_by_name_or_id() -> 
     Ok(())
 }
 
-/// Regression: partitions had no leader while their logs opened, and KafkaJS's `listTopics` threw a `TypeError`.
+/// KafkaJS's `listTopics` throws a `TypeError` for a partition without a leader.
 #[tokio::test]
 async fn the_list_of_all_topics_has_leaders_while_a_topic_is_created() -> Result<()> {
     let (broker, mut creator) = start_connected().await?;

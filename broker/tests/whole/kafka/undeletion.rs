@@ -88,7 +88,6 @@ async fn the_first_batch_for_a_recreated_topic_is_sent_again() -> Result<()> {
     Ok(())
 }
 
-/// Regression: the connection refused later batches for 5 s, although the rejected one had reached the partition by another way.
 #[tokio::test]
 async fn a_rejected_batch_holds_later_ones_back_only_until_the_partition_has_it() -> Result<()> {
     const NOT_LEADER_OR_FOLLOWER: i16 = 6;

@@ -17,8 +17,7 @@ impl Cluster {
     }
 }
 
-/// Regression: a duplicate registration of a dead process arrived after its successor served. It looked like
-/// an older copy, so intact replicas became suspect, and a leader really on an older copy had no witness.
+/// Such a registration looks like one from an older copy, which would make intact replicas suspect.
 #[test]
 fn late_registration_from_a_dead_process_is_rejected() {
     let (mut cluster, id) = Cluster::with_three_brokers("2");
@@ -150,7 +149,6 @@ fn second_process_is_rejected_while_the_first_is_alive() {
     assert!(!is_refused(&presence, 1, &second), "it is about to stop");
 }
 
-/// Regression: a copy with the same settings on another machine replaced a broker with a late heartbeat.
 #[test]
 fn late_heartbeat_does_not_let_a_copy_with_the_same_address_register() {
     let (mut cluster, _) = Cluster::with_three_brokers("1");
@@ -190,8 +188,7 @@ fn is_isr_change_rejected(cluster: &mut Cluster, id: TopicPartition, in_sync: &[
     matches!(cluster.try_request(Request::ChangeInSync(proposal)), Err(Refusal::Ineligible { .. }))
 }
 
-/// Regression: an empty replica copied a leader that was restored from a backup. Together they committed
-/// other records at acknowledged offsets.
+/// Together, the two could commit other records at acknowledged offsets.
 #[test]
 fn an_empty_replica_does_not_confirm_a_leader_that_may_be_an_older_copy() {
     let (mut cluster, id) = with_unconfirmed_leader();

@@ -290,7 +290,7 @@ fn the_leader_epoch_of_a_name_does_not_go_back() {
     check_replay(&cluster, 0);
 }
 
-/// Regression: librdkafka's running clients never reached the new topic if the deleted one had changed its leader before.
+/// librdkafka ignores a leader epoch below one that it has seen.
 #[test]
 fn new_and_added_partitions_inherit_the_leader_epochs_of_their_name() {
     let epochs = |cluster: &Cluster, name| {

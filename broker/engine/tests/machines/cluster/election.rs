@@ -32,7 +32,6 @@ fn plan_election(
     Some((plan.leader.0, plan.lost.iter().map(|lost| (lost.start.0, lost.end.0)).collect()))
 }
 
-/// Regression: two replicas lost their files, the third one byte. An empty one won and truncated the third.
 #[test]
 fn the_replica_with_the_most_intact_records_leads() {
     let logs = [epoch_log(0, &[]), mark_damaged(epoch_log(5001, &[(1, 0, 5000)])), epoch_log(0, &[])];
@@ -54,7 +53,6 @@ fn uncommitted_tail_that_a_later_leader_replaced_does_not_count() {
     assert_eq!(plan_election(None, logs), Some((1, vec![])));
 }
 
-/// Regression: the lost leader of epoch 7 had committed broker 0's records, and the plan listed no loss.
 #[test]
 fn replaced_records_are_listed_as_lost_if_a_later_leader_may_have_committed_them() {
     let (cluster, id) = Cluster::with_three_brokers("1");
@@ -84,7 +82,7 @@ fn committed_records_count_although_a_restored_leader_wrote_others_in_their_plac
     assert_eq!(plan_election(Some(3), logs()), Some((0, vec![])), "an earlier election has given them up");
 }
 
-/// Regression: broker 1 led epoch 7 from an older copy of its disk, and committed nothing. It won with fewer records.
+/// A leader that ran on an older copy of its disk and committed nothing must not win with fewer records.
 #[test]
 fn a_tail_counts_if_its_high_watermark_has_passed_the_start_of_the_later_epoch() {
     let logs = |high_watermark| {
@@ -227,8 +225,7 @@ fn report_own(
     cluster.partition(partition).suspects.contains(&broker)
 }
 
-/// Regression: reading the logs for an election found damage. The replica's report arrived after its election, and the
-/// partition was offline again.
+/// Reading the logs for an election can find damage, whose report arrives after the election.
 #[test]
 fn a_report_from_before_an_operators_election_does_not_undo_it() {
     let (mut cluster, id) = all_suspect_cluster(false);

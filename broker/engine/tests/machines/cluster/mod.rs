@@ -407,8 +407,7 @@ fn reassignment_grows_then_shrinks_and_can_be_cancelled() {
     assert_eq!(refused(&mut cluster, &[3, 9]), Err(ErrorCode::UnknownBroker));
 }
 
-/// Regression: a replica was moved away and back before its leader noticed. It had deleted its log in
-/// between, but the leader added it to the ISR based on its old progress.
+/// A replica can move away, delete its log and return before its leader notices. Its old progress must not count.
 #[test]
 fn removing_a_replica_bumps_the_leader_epoch() {
     let (mut cluster, id) = Cluster::with_three_brokers("2");

@@ -44,7 +44,6 @@ fn a_dismissed_events_number_is_not_used_again() {
     assert_eq!(numbers(&cluster), [1, 2, 4]);
 }
 
-/// Regression: the mark of a removed broker could not be cleared, and made every later mark fail.
 #[test]
 fn a_recovery_clears_the_marks() {
     let mut cluster = Cluster::with_brokers(3, 1);
@@ -84,7 +83,6 @@ fn a_kept_drain_outlasts_a_restart_and_still_leads_what_no_other_broker_can() {
     assert!(cluster.image().is_fully_active(BrokerId(0)));
 }
 
-/// Regression: a topic that was created between `rebalance --without` and `remove` landed on the broker.
 #[test]
 fn an_emptied_broker_gets_no_new_replicas() {
     for brokers in [3, 4] {

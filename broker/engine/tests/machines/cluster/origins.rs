@@ -106,7 +106,6 @@ fn only_the_last_names_are_remembered() {
     assert_eq!([0, 1, 2, 3].map(is_remembered), [false, true, false, true], "the second name was used again");
 }
 
-/// Regression: the older mirror replaced the newer one, and a return then refused the topic instead of deleting it.
 #[test]
 fn a_name_remembers_its_newest_mirror_in_any_order_of_purges() {
     let older_source = TopicId([1; 16]);

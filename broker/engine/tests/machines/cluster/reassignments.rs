@@ -34,7 +34,6 @@ impl Cluster {
     }
 }
 
-/// Regression: the replica that only the first target named was taken for an original one, and stayed.
 #[test]
 fn a_cancellation_restores_the_replicas_from_before_the_first_target() {
     for targets in [
@@ -70,7 +69,6 @@ fn a_reassignment_of_an_older_controller_is_corrected_and_cancelled() {
     assert_eq!(cluster.partition(id).replicas, broker_ids(&[0, 1, 2]));
 }
 
-/// Regression: the moves that would free full disks waited for replicas on those disks.
 #[test]
 fn a_move_does_not_wait_for_a_replica_that_stays_on_a_full_disk() {
     for (min_in_sync, target, in_sync, has_ended) in [

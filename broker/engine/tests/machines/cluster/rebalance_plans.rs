@@ -53,7 +53,6 @@ impl Cluster {
     }
 }
 
-/// Regression: a new broker got its whole share from the first topic, which was the empty internal one.
 #[test]
 fn rebalance_gives_a_new_broker_its_share_of_each_topic() {
     let mut cluster = Cluster::on_racks("aaa");
@@ -63,7 +62,6 @@ fn rebalance_gives_a_new_broker_its_share_of_each_topic() {
     assert_eq!((cluster.replica_counts(&empty), cluster.replica_counts(&orders)), (vec![12; 4], vec![3; 4]));
 }
 
-/// Regression: full brokers are relieved, and the plan moved no replica of a relieved broker.
 #[test]
 fn rebalance_moves_replicas_off_full_brokers() {
     let mut cluster = Cluster::on_racks("aaa");

@@ -52,8 +52,7 @@ fn the_controller_stores_an_event_with_an_unclean_election() {
     assert_eq!(events(&cluster), expected);
 }
 
-/// Regression: the controller forgot that a replica was damaged once it had left the ISR. It was elected as
-/// the first replica, reported the damage, and was elected again.
+/// A damaged replica stays suspect after it has left the ISR, or it would be elected again and again.
 #[test]
 fn unclean_election_prefers_intact_replicas_then_rotates_through_suspects() {
     let (mut cluster, id) = Cluster::with_three_brokers("1");
@@ -99,7 +98,6 @@ fn unclean_election_prefers_intact_replicas_then_rotates_through_suspects() {
     assert_eq!(cluster.partition(id).suspects, broker_ids(&[2]));
 }
 
-/// Regression: the cancellation removed the only replica that had every committed record.
 #[test]
 fn a_cancellation_without_a_leader_must_keep_an_eligible_replica() {
     for (last, is_suspect, is_accepted) in [(3, false, false), (3, true, false), (0, false, true)] {

@@ -207,7 +207,7 @@ fn a_name_without_a_user_can_be_revoked_or_reserved() {
     assert_eq!(change("ann", UserChange::Reserve(Series(1))), Ok(Some((false, false))));
 }
 
-/// Regression: a deleted administrator's token still admitted a broker, which gets a profile of `admin`.
+/// A broker that joins gets a profile of `admin`.
 #[test]
 fn a_join_token_ends_with_its_issuer() {
     let role = Acl { principal: "carl".into(), operation: Role::Administer, prefix: String::new() };

@@ -126,7 +126,6 @@ fn high_watermark_is_the_durable_end_that_the_whole_isr_reported_in_this_epoch()
     assert_eq!(leader.replicas_on_disk(Offset(8)), 3);
 }
 
-/// Regression: the follower was cut off during a trim, and rejoined with a report from before it.
 #[test]
 fn a_follower_that_was_fenced_during_a_trim_follows_again_before_it_rejoins() {
     let mut leader = start_leader(&[0, 1], 1, 8, 8);
@@ -189,8 +188,7 @@ fn follower_joins_the_isr_only_after_reaching_the_epoch_start() {
     assert_eq!(leader.on(time_ms(3), progress(2, 8)), [isr_proposal(1, 1, &[0, 1, 2])]);
 }
 
-/// Regression: a broker led with an empty log from an older data directory. A lagging follower joined the ISR
-/// before reporting that the leader lacked records. It was elected, and the complete replica truncated them.
+/// The follower may still have to report that the leader, from an older data directory, lacks records.
 #[test]
 fn follower_joins_the_isr_only_after_reporting_progress() {
     let mut leader = start_leader(&[0], 2, 0, 0);
@@ -204,8 +202,7 @@ fn follower_joins_the_isr_only_after_reporting_progress() {
     assert_eq!(leader.on(time_ms(3), progress(1, 0)), [isr_proposal(1, 1, &[0, 1])]);
 }
 
-/// Regression: retention had emptied a log under `sync = interval`, and a follower that had to reset to its
-/// end counted as caught up. Elected before the reset, it would have reused committed offsets.
+/// Elected before its reset, the follower would reuse committed offsets.
 #[test]
 fn follower_that_must_reset_has_no_progress_until_it_does() {
     let mut leader = start_leader(&[0, 1], 2, 8, 8);
@@ -223,8 +220,7 @@ fn follower_that_must_reset_has_no_progress_until_it_does() {
     assert_eq!(leader.on(time_ms(5), progress(2, 8)), [isr_proposal(1, 1, &[0, 1, 2])]);
 }
 
-/// Regression: a follower's uncommitted records happened to end at the leader's log start. It applied the
-/// high watermark to them and served them to readers (simulator seed 0xeb2).
+/// Uncommitted records can happen to end at the leader's log start, and must not be served.
 #[test]
 fn follower_ending_at_the_leaders_log_start_resets_unless_its_records_are_committed() {
     let begins_there = |log_start| FollowerInput::Accepted {
@@ -284,8 +280,7 @@ fn lagging_follower_leaves_the_isr_exactly_after_the_lag_time() {
     assert_eq!(leader.on(time_ms(1200), progress(2, 9)), [isr_proposal(2, 2, &[0, 1, 2])], "it came back");
 }
 
-/// Regression: below min ISR the high watermark stands still, so a dead follower had every committed record.
-/// It rejoined the ISR as often as it was removed, hundreds of times per second.
+/// Below the minimum ISR the high watermark stands still, so even a dead follower has every committed record.
 #[test]
 fn lagging_follower_at_the_high_watermark_does_not_rejoin_until_it_keeps_up() {
     let mut leader = start_leader(&[0, 1, 2], 3, 8, 8);
@@ -388,8 +383,7 @@ fn follower_truncates_before_it_advances_its_high_watermark() {
     assert_eq!(actions, [Report(log_progress(8, 8))]);
 }
 
-/// Regression: on reconnecting within a leader epoch, a follower resent the last log epoch of its first
-/// request. The leader returned that epoch's end, and the follower truncated committed records (seed 0x12).
+/// With the epoch of its first request, the follower would truncate committed records.
 #[test]
 fn reconnecting_follower_sends_the_epoch_of_its_last_record() {
     let mut follower = connected_follower(10, 10, true);
@@ -399,8 +393,7 @@ fn reconnecting_follower_sends_the_epoch_of_its_last_record() {
     assert_eq!(follower.on(time_ms(0), LinkUp), [follow_request(Some(5), 12)]);
 }
 
-/// Regression: retention had emptied a partition. A new replica copied nothing, was elected, and started a
-/// new hash chain. The others reported diverged logs and left the ISR as suspects.
+/// A new replica that copied nothing would start another hash chain when it is elected.
 #[test]
 fn a_log_that_ends_where_the_leaders_starts_is_reset_without_becoming_suspect() {
     let accepted =
@@ -471,7 +464,6 @@ fn follower_behind_the_leaders_log_start_resets_to_it() {
     assert_eq!(follower.on(time_ms(0), LinkUp), [follow_request(None, 7)]);
 }
 
-/// Regression: a leader was restored from an older copy, and its followers truncated acknowledged records.
 #[test]
 fn leader_that_lacks_committed_records_is_reported_and_not_followed() {
     let lacks = |from| [Unfollow, FollowerAction::LeaderLacks { from: Offset(from) }];
@@ -525,7 +517,6 @@ fn follower_stops_after_a_disk_failure() {
     assert_eq!(follower.on(time_ms(0), LinkUp), []);
 }
 
-/// Regression: a damaged frame at the truncation point kept the replica out of the ISR until a restart.
 #[test]
 fn failed_truncation_resets_the_log() {
     let mut follower = connected_follower(9, 3, true);
@@ -540,7 +531,6 @@ fn failed_truncation_resets_the_log() {
     assert_eq!(follower.on(time_ms(0), accepted_input(2, 5)), [restart]);
 }
 
-/// Regression: a damaged replica reported an empty log, so a leader restored from an older copy reset it.
 #[test]
 fn damaged_follower_resets_only_if_the_leader_has_its_committed_records() {
     let diverging = |epoch, end| FollowerInput::Diverging {

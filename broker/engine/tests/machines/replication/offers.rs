@@ -15,8 +15,7 @@ fn diverging_from_lone_leader(leader_end: u64, own_end: u64) -> FollowerInput {
 const KEEP_LONGER_LOG: LeaderAction =
     LeaderAction::Respond(FollowResponse::Refused(FollowRejection::LongerLog));
 
-/// Regression: all brokers were killed before the followers learned of a commit. The leader returned from an older copy, and they
-/// truncated the acknowledged records.
+/// All brokers can be killed before the followers learn of a commit, and the leader can return from an older copy.
 #[test]
 fn follower_with_a_longer_log_offers_to_lead_and_truncates_only_if_the_leader_declines() {
     let offer = FollowerAction::Offer {
@@ -115,7 +114,6 @@ fn accepted_by_lone_leader(from: u64, high_watermark: u64) -> FollowerInput {
 
 const RESET: FollowerAction = FollowerAction::Reset { at: Offset::ZERO, is_committed: false };
 
-/// Regression: the leader returned from a copy that was older than the partition's first records, and the followers reset their logs.
 #[test]
 fn follower_of_an_empty_leader_offers_to_lead_and_resets_only_if_the_leader_declines() {
     let offer = FollowerAction::Offer {

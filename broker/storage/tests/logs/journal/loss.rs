@@ -56,7 +56,6 @@ fn with_commits(count: usize) -> Broker {
     broker
 }
 
-/// Regression: commits were aligned to 512 bytes, so each rewrote the block of those before it.
 #[test]
 fn a_garbled_block_of_an_interrupted_commit_holds_no_acknowledged_record() {
     for seed in 0..40 {

@@ -347,8 +347,6 @@ mod tests {
         }
     }
 
-    /// Regression: a denial that was wider than a user's grant on groups cut the user off without a warning, and a lifted denial of `*`
-    /// opened topics without a note.
     #[test]
     fn a_preview_names_every_client_that_loses_a_group_or_gains_a_topic() {
         let topics = [FROM, TO, "other"].into_iter().collect_set();

@@ -258,7 +258,6 @@ fn a_silent_member_is_removed_and_the_others_rejoin() {
     assert_eq!(classic.join_now(consumer_join("c9")).generation.0, generation + 2, "generations go on");
 }
 
-/// Regression: after a crashed consumer had restarted, its group waited another full session for the consumer's old member.
 #[test]
 fn a_rebalance_does_not_extend_the_session_of_a_silent_member() {
     let (mut classic, members, _) = stable_group(1);
