@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use super::group_gaps::GroupGaps;
 use super::group_lag::LagMeter;
+use super::id_races::IdRaces;
 use super::kept_positions::KeptPositions;
 use super::login::LoginState;
 use super::throttle::QuotaUsage;
@@ -28,6 +29,7 @@ pub(crate) struct Features {
     pub(crate) certificates: Arc<Certificates>,
     pub(crate) coordinators: Coordinators,
     pub(crate) gaps: Arc<GroupGaps>,
+    pub(crate) id_races: IdRaces,
     pub(crate) joins: Arc<JoinServer>,
     pub(crate) kept_positions: KeptPositions,
     pub(crate) key_layouts: Arc<KeyLayouts>,

@@ -28,6 +28,7 @@ pub(crate) mod group_lag;
 pub(crate) mod groups;
 pub(crate) mod hanging_transactions;
 mod holes;
+mod id_races;
 pub(crate) mod internal_topics;
 pub(crate) mod join;
 pub(crate) mod kept_positions;

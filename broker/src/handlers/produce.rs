@@ -27,6 +27,7 @@ use quire_shard::{Permit, ProduceRequest, Reply};
 use super::access::{self, Operation, Resource};
 use super::authorized::WritablePartition;
 use super::caller::Caller;
+use super::record_ids::{self, IdStream};
 use super::{keys, leadership, transactions};
 use crate::key_layouts::KeyWatch;
 use crate::traces::AppendTrace;
@@ -40,6 +41,8 @@ pub(crate) struct Appender<'a> {
     unknown_producer: UnknownProducerPolicy,
     /// The condition of a stream that carries one conditional batch.
     condition: Option<Box<ConditionalAttempt>>,
+    /// Set until the batch arrives, if its ids must be new.
+    ids: Option<Box<IdStream<'a>>>,
     /// The transactional id of a stream that carries transactions.
     transactional_id: Option<Arc<str>>,
     /// The last transaction that the coordinator has confirmed for the partition.
@@ -86,6 +89,7 @@ pub(crate) fn open_stream<'a>(
     };
     let partition = caller.context.partitions.leader_replica(to.partition)?;
     let mut opened = partition.admit_producer(to)?;
+    let mut ids = None;
     if let Some(attempt) = &condition {
         // After a failover, an earlier acknowledgement could let two racing writers both succeed.
         if to.acks != Acks::All {
@@ -94,7 +98,10 @@ pub(crate) fn open_stream<'a>(
         match attempt.condition {
             AppendCondition::EndOffset(_) => {}
             AppendCondition::KeyOffset { .. } => keys::check_index_enabled(caller, &partition)?,
-            AppendCondition::NewIds => super::record_ids::check_topic_keeps_ids(caller, &partition)?,
+            AppendCondition::NewIds => {
+                record_ids::check_topic_keeps_ids(caller, &partition)?;
+                ids = Some(Box::new(IdStream::open(caller, to.partition)));
+            }
         }
         keys::check_placement(caller, to.partition, attempt.partition_count)?;
         // A deposed leader would report conflicts with an outdated log.
@@ -104,7 +111,7 @@ pub(crate) fn open_stream<'a>(
     let appender =
         Appender::new(WritablePartition::new(caller, partition), to.acks, UnknownProducerPolicy::Reject);
     Ok((
-        Appender { leader_epoch: to.leader_epoch, condition, transactional_id, ..appender },
+        Appender { leader_epoch: to.leader_epoch, condition, ids, transactional_id, ..appender },
         permission,
         opened,
     ))
@@ -156,6 +163,7 @@ impl<'a> Appender<'a> {
             acks,
             unknown_producer,
             condition: None,
+            ids: None,
             transactional_id: None,
             enlisted: None,
         }
@@ -250,6 +258,14 @@ impl<'a> Appender<'a> {
         let mut placement = Placement::decode(field);
         placement.hashes = placement.hashes.intersection(batch.keys.fitting_hashes());
         keys::check_placement(self.partition.caller, self.partition.id(), placement.encode())
+    }
+
+    /// Orders a batch with new ids against the senders of those ids to other partitions. Call it after [`Appender::store_key_layout`].
+    pub(crate) async fn admit_ids(&mut self, batch: Batch) -> Result<Batch, RequestError> {
+        let Some(ids) = self.ids.take() else { return Ok(batch) };
+        // Boxed, to keep the futures of other producers small.
+        let token = Box::pin(ids.admit(batch.header, &batch.bytes, batch.keys.changes_layout())).await?;
+        Ok(Batch { permit: batch.permit.holding(token), ..batch })
     }
 
     /// Returns once the batch is in the shard's queue. The shard sends the result to `reply`.

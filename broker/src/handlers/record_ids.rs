@@ -1,6 +1,10 @@
 //! Looks up record ids, and checks that a topic can recognize the id of a record that is sent again.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
+use quire_engine::controller::image::keys::TopicKeys;
+use quire_protocol::batch::BatchHeader;
 use quire_protocol::{ErrorCode, LeaderEpoch, Offset, TopicPartition, command, limits, sentence};
 use quire_shard::PartitionHandle;
 use quire_shard::error::RequestError;
@@ -8,7 +12,50 @@ use quire_shard::error::RequestError;
 use super::access::{self, Operation};
 use super::authorized::WritablePartition;
 use super::caller::Caller;
+use super::id_races::OpenAttempt;
 use super::{keys, leadership};
+
+/// A stream for a batch whose ids must be new. Its client searches the other partitions while the stream is open.
+pub(super) struct IdStream<'a> {
+    caller: &'a Caller,
+    partition: TopicPartition,
+    /// The facts about the topic's keys when the stream was opened.
+    keys: Option<Arc<TopicKeys>>,
+    attempt: OpenAttempt<'a>,
+}
+
+impl<'a> IdStream<'a> {
+    /// Call it before the check of the client's placement, so that a change after that check is noticed.
+    pub(super) fn open(caller: &'a Caller, partition: TopicPartition) -> IdStream<'a> {
+        let attempt = caller.context.features.id_races.open(partition);
+        IdStream { caller, partition, keys: keys_of(caller, partition), attempt }
+    }
+
+    /// Returns the token that the batch must hold until it is written. Fails with a retriable error if a concurrent sender of one of its
+    /// ids could miss the batch.
+    ///
+    /// A later sender searches the partitions that the topic's layout allows. The layout must therefore have covered the batch since the
+    /// stream was opened.
+    pub(super) async fn admit(
+        self,
+        header: BatchHeader,
+        batch: &[u8],
+        has_changed_layout: bool,
+    ) -> Result<Arc<()>, RequestError> {
+        let token = self.attempt.admit(header, batch).await?;
+        // Checked last: a search that follows a later change waits for the token.
+        if has_changed_layout || keys_of(self.caller, self.partition) != self.keys {
+            let message =
+                "the partitioners that fit the topic's keys have changed since the client looked for the ids";
+            return Err(RequestError::new(ErrorCode::NotLeader, message));
+        }
+        Ok(token)
+    }
+}
+
+fn keys_of(caller: &Caller, partition: TopicPartition) -> Option<Arc<TopicKeys>> {
+    caller.image().topic(partition.topic)?.keys.clone()
+}
 
 /// Returns for each id the offset of its first record. The permission to produce suffices, because a conflict reveals the same offsets.
 pub(crate) async fn find(
@@ -27,6 +74,7 @@ pub(crate) async fn find(
     let handle = caller.context.partitions.leader_replica(partition)?;
     check_topic_keeps_ids(caller, &handle)?;
     leadership::wait_for_planned_changes(caller, &handle).await?;
+    caller.context.features.id_races.settle(partition, &ids).await?;
 
     // The search includes uncommitted records, because the attempt whose response was lost may still be committed.
     let partition = WritablePartition::new(caller, handle);

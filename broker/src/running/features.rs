@@ -164,6 +164,7 @@ pub(super) fn start(
         audit: settings.is_audit_enabled.then(|| AuditLog::start(cluster.broker, clock.clone(), metrics)),
         producer_ids: ProducerIds::new(metadata, cluster.broker),
         kept_positions: KeptPositions::new(cluster.broker, cluster.findings.clone()),
+        id_races: Default::default(),
         key_layouts,
         lag: Default::default(),
         quotas: Default::default(),

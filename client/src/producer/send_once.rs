@@ -80,8 +80,7 @@ impl Producer {
     /// - The id becomes the header `quire.id`, and is remembered as long as its record.
     /// - A repeat needs the same key. A record without a key is placed by its id.
     /// - If the topic has grown, or its keys follow another partitioner, the producer first looks for the id in the
-    ///   [other partitions that can have the record](crate::TopicPartitioner::partitions_of). Only concurrent calls need the same
-    ///   partitioner.
+    ///   [other partitions that can have the record](crate::TopicPartitioner::partitions_of).
     /// - The append waits for [`Acks::All`](crate::Acks::All), whatever the producer's settings. Concurrent calls share batches.
     /// - Records with ids keep their order in a partition. They have no order with those of [`Producer::enqueue`].
     /// - Dropping the future does not cancel the send. [`Producer::flush`] waits for it, but only this call reports its error.

@@ -220,3 +220,28 @@ async fn enqueued_records_keep_their_order_when_another_client_breaks_the_hash()
     assert_eq!(places(&try_join_all(deliveries).await?), expected);
     Ok(())
 }
+
+/// The first round races for the topic's first keys. Some pairs start with a hash that fits, and no hash fits in the later rounds.
+#[tokio::test(flavor = "multi_thread")]
+async fn concurrent_senders_with_different_partitioners_store_each_id_once() -> Result<()> {
+    let fixed = |partition: u32| Partitioner::Custom(Arc::new(move |_, _| partition));
+    for partitioners in [
+        [Partitioner::Hash(KeyHash::Murmur2), Partitioner::Hash(KeyHash::Crc32)],
+        [Partitioner::KeyHash, fixed(4)],
+        [fixed(0), fixed(1)],
+    ] {
+        let rig = KillableBroker::start_with(indexed_topic(5)).await;
+        let mut producers = Vec::new();
+        for partitioner in partitioners {
+            producers.push(connect(&rig.broker).await.producer().partitioner(partitioner).build());
+        }
+
+        for round in 1..=5 {
+            let sent =
+                try_join_all(producers.iter().map(|producer| send_numbers(producer, 20 * round))).await?;
+            assert_eq!(places(&sent[0]), places(&sent[1]));
+        }
+        assert_eq!(read_all(&rig.client).await?.len(), 100);
+    }
+    Ok(())
+}

@@ -203,6 +203,7 @@ impl BatchReceiver<'_> {
                     stored = self.appender.store_key_layout(&batch) => stored?,
                     () = &mut stop => return Err(RequestError::shutting_down().into()),
                 }
+                let batch = self.appender.admit_ids(batch).await?;
                 self.appender.join_transaction(&batch.header).await?;
                 let trace = self.appender.start_trace(&batch);
                 if self.header.acks != Acks::None {

@@ -159,11 +159,10 @@ impl Sender {
     /// Sends one batch, and applies the leader's decision.
     async fn attempt(&mut self) -> Result<(), Error> {
         let (identity, sequence) = self.prepare().await?;
-        let search = self.search_other_partitions().await?;
-        if lock(&self.lane.state).queue.is_empty() {
-            return Ok(());
-        }
+        let mut search = self.plan_search();
+        // The stream is opened first, because the leader refuses the batch if another sender searches for its ids from then on.
         let (stream, opened) = self.open(identity, search.placement).await?;
+        self.run_search(&mut search).await?;
 
         let (options, limit) = (&self.producer.options, opened.batch_bytes_max as usize);
         let builder = lock(&self.lane.state).queue.take_batch(
@@ -211,18 +210,19 @@ impl Sender {
         Ok(numbering)
     }
 
+    fn plan_search(&self) -> IdSearch {
+        let queue = &lock(&self.lane.state).queue;
+        IdSearch::plan(
+            &self.topic,
+            self.partition,
+            queue.hash,
+            queue.waiting(),
+            self.producer.options.batch_bytes,
+        )
+    }
+
     /// Answers the oldest calls whose records are in other partitions.
-    async fn search_other_partitions(&self) -> Result<IdSearch, Error> {
-        let mut search = {
-            let queue = &lock(&self.lane.state).queue;
-            IdSearch::plan(
-                &self.topic,
-                self.partition,
-                queue.hash,
-                queue.waiting(),
-                self.producer.options.batch_bytes,
-            )
-        };
+    async fn run_search(&self, search: &mut IdSearch) -> Result<(), Error> {
         let found = search.run(&self.producer.client).await.map_err(|error| self.explain_refusal(error))?;
 
         if !found.is_empty() {
@@ -230,7 +230,7 @@ impl Sender {
             state.needs_refresh = false;
             state.queue.answer_repeats(|id| found.get(id).copied());
         }
-        Ok(search)
+        Ok(())
     }
 
     /// Opens a stream. The leader refuses it unless `placement` still holds.
