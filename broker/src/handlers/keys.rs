@@ -4,6 +4,7 @@ use std::num::NonZeroU32;
 use std::time::Duration;
 
 use quire_base::tasks::spawn_blocking;
+use quire_engine::controller::image::Topic;
 use quire_protocol::batch::{Header, RecordView};
 use quire_protocol::key_hash::KeyHashes;
 use quire_protocol::key_layout::Placement;
@@ -76,12 +77,14 @@ pub(super) fn check_index_enabled(caller: &Caller, partition: &PartitionHandle) 
     }
 }
 
-/// Fails with a retriable error if the client placed a key by outdated facts. `field` is an encoded [`Placement`].
+/// Fails with a retriable error if the client placed a key by facts that may be outdated. `field` is an encoded [`Placement`].
 pub(super) fn check_placement(
     caller: &Caller,
     partition: TopicPartition,
     field: Option<NonZeroU32>,
 ) -> Result<(), RequestError> {
+    // Judged first, so that the image is at least as new.
+    let is_current = caller.context.cluster.has_current_metadata();
     let image = caller.image();
     let Some((placement, topic)) = field.map(Placement::decode).zip(image.topic(partition.topic)) else {
         return Ok(());
@@ -92,10 +95,23 @@ pub(super) fn check_placement(
         format!("the client placed the key among {used} partitions, but the topic has {count}")
     } else if !topic.key_layout().map_or(KeyHashes::NONE, |layout| layout.hashes).contains(placement.hashes) {
         "the client placed the key with a hash that does not fit all of the topic's keys".to_owned()
+    } else if !is_current && !placement.hashes.is_empty() && has_other_replicas(caller, topic) {
+        // A leader whose batch breaks a hash waits for this broker only until its lease has ended.
+        return Err(RequestError::unavailable(
+            "the broker has no current metadata from the controller, so the key may have records in another partition",
+        ));
     } else {
         return Ok(());
     };
     Err(RequestError::new(ErrorCode::NotLeader, message))
+}
+
+/// Whether another broker can append records to the topic.
+fn has_other_replicas(caller: &Caller, topic: &Topic) -> bool {
+    topic
+        .partitions
+        .iter()
+        .any(|partition| partition.replicas.iter().any(|id| *id != caller.context.identity.broker))
 }
 
 impl ReadablePartition<'_> {

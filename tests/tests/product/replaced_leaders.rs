@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use quire::drill::relay::Conditions;
-use quire_client::{BrokerId, Client, Condition, NewTopic, Offset, PartitionIndex, Position, Record};
+use quire_client::{
+    BrokerId, Client, Condition, KeyHash, NewTopic, Offset, PartitionIndex, Position, Record,
+};
 use quire_test_support::eventually;
 use quire_tests::load::TOPIC;
 
@@ -149,6 +151,51 @@ async fn a_controller_that_is_cut_off_serves_no_key_once_it_is_replaced() -> Res
     scenario.set_links(Conditions::CUT);
     scenario.overwrite().await?;
     assert_eq!(read_value(&reader).await?, "new");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_sole_replica_that_is_cut_off_serves_a_key_only_if_no_other_broker_can_have_it() -> Result<()> {
+    let mut scenario = Scenario::start(false).await?;
+    let (sole, other) = (scenario.leader, scenario.others[0]);
+    let (client, of_other) = (scenario.connect(sole).await?, scenario.connect(other).await?);
+    let (admin, own) = (client.admin(), KeyHash::Murmur2.partition(KEY.as_bytes(), 2));
+    let foreign = PartitionIndex(1 - own.0);
+    for (name, places) in
+        [("spread", vec![(own, sole), (foreign, other)]), ("single", vec![(PARTITION, sole)])]
+    {
+        let topic = NewTopic::new(name).partitions(places.len() as u32).replicas(1);
+        admin.create_topic(topic.config("key.index.enable", "true")).await?;
+        for (partition, broker) in places {
+            admin.reassign(name, partition, Some(&[broker])).await?;
+            until("the chosen broker has the only replica", async || {
+                let topic = admin.describe_topic_metadata(name).await?;
+                let described = &topic.partitions[partition.0 as usize];
+                Ok(described.leader == Some(broker) && described.replicas == [broker])
+            })
+            .await?;
+        }
+        client.producer().build().send(name, Record::new(KEY, "old")).await?;
+    }
+    // This client's first metadata of the topics are from after their first key.
+    let client = scenario.connect(sole).await?;
+    for name in ["spread", "single"] {
+        client.latest(name, KEY).await?.context("the key has a record")?;
+    }
+
+    scenario.set_links(Conditions::CUT);
+    of_other.producer().build().enqueue_to("spread", foreign, Record::new(KEY, "new")).await?.await?;
+
+    let reader = |name: &str| client.key_reader(name, KEY).retry_timeout(Duration::ZERO);
+    match reader("spread").latest().await {
+        Ok(last) => assert_eq!(last.context("the key has a record")?.value_str(), Some("new")),
+        Err(error) => assert!(error.is_retriable(), "{error}"),
+    }
+    let producer = client.producer().delivery_timeout(Duration::from_secs(1)).build();
+    let outdated =
+        producer.send_if("spread", [Record::new(KEY, "next")], Condition::last_offset(KEY, Offset(0)));
+    assert!(outdated.await.is_err(), "the key has a later record");
+    assert_eq!(reader("single").latest().await?.context("the key has a record")?.value_str(), Some("old"));
     Ok(())
 }
 
