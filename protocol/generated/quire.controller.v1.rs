@@ -8,7 +8,7 @@ pub struct PartitionId {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Request {
-    #[prost(oneof = "request::Body", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 70, 75, 160, 161, 162, 19, 20, 210, 21, 22, 40, 30, 52, 50, 51, 32, 85, 33, 34, 42, 140, 43, 110, 111, 120, 121, 122, 123, 124, 170, 200, 201, 202, 203, 230")]
+    #[prost(oneof = "request::Body", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 70, 75, 160, 161, 162, 19, 20, 210, 21, 22, 40, 30, 52, 50, 51, 32, 85, 33, 34, 42, 140, 43, 110, 111, 120, 121, 122, 123, 124, 125, 170, 200, 201, 202, 203, 230")]
     pub body: ::core::option::Option<request::Body>,
 }
 /// Nested message and enum types in `Request`.
@@ -113,6 +113,8 @@ pub mod request {
         /// A topic id.
         #[prost(bytes, tag = "124")]
         ArchiveRemoved(::prost::alloc::vec::Vec<u8>),
+        #[prost(message, tag = "125")]
+        AnnounceLocalStart(crate::rpc::metadata::LocalStart),
         #[prost(message, tag = "170")]
         Deletion(super::DeletionRequest),
         #[prost(message, tag = "200")]

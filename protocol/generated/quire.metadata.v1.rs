@@ -1152,6 +1152,9 @@ pub struct MirrorAborting {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ArchiveChanged {
+    /// Set with `enabled`, so that release 0.2.0 reads a record without an effect. It is written only while every broker has feature level 8.
+    #[prost(message, optional, tag = "8")]
+    pub local_start: ::core::option::Option<LocalStart>,
     #[prost(oneof = "archive_changed::Change", tags = "1, 2, 3, 4, 5, 6, 7")]
     pub change: ::core::option::Option<archive_changed::Change>,
 }
@@ -1179,6 +1182,16 @@ pub mod archive_changed {
         Rewound(super::ArchiveHeads),
     }
 }
+/// A partition's replicas may delete their copies of the archived records below this offset.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LocalStart {
+    #[prost(bytes = "vec", tag = "1")]
+    pub topic_id: ::prost::alloc::vec::Vec<u8>,
+    #[prost(uint32, tag = "2")]
+    pub partition: u32,
+    #[prost(uint64, tag = "3")]
+    pub offset: u64,
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ArchiveImage {
     /// Counts the records of heads, and the dropped topics.
@@ -1197,6 +1210,8 @@ pub struct ArchiveImage {
     /// The ids of those that were purged.
     #[prost(bytes = "vec", repeated, tag = "6")]
     pub purged: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
+    #[prost(message, repeated, tag = "7")]
+    pub local_starts: ::prost::alloc::vec::Vec<LocalStart>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ArchiveHeads {

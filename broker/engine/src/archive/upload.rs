@@ -196,7 +196,7 @@ impl PartitionUpload {
             _ => self.state = State::Idle,
         }
         match (job, result) {
-            // The controller reports the pause, once for all partitions.
+            // The controller reports the pause, once for all partitions. A missing controller has a finding too.
             (_, Err(UploadCause::DeletionPaused)) => return self.postpone(step, now, None),
             (_, Err(cause)) => {
                 self.is_check_due |= matches!(cause, UploadCause::Damaged(_));

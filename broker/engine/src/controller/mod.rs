@@ -192,6 +192,9 @@ impl Controller {
             Request::CatalogStored { index, cuts, cut_time } => {
                 empty_response(archive::store_catalog(image, index, cuts, cut_time)?)
             }
+            Request::AnnounceLocalStart { partition, start } => {
+                empty_response(archive::announce_local_start(image, partition, start))
+            }
             Request::ArchiveRemoved { topic } => empty_response(archive::confirm_removal(image, topic)),
             Request::Restore(records) => empty_response(restore::decide(image, random, records)?),
             Request::AddAcl(acl) => empty_response(access::add_acl(image, acl)?),

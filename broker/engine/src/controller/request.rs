@@ -212,6 +212,14 @@ pub enum Request {
         /// The first offset to keep.
         to: Offset,
     },
+    /// Announces that the local retention is about to delete archived records. It changes nothing if the topic needs them on disk, so
+    /// the proposer reads the outcome in the image.
+    AnnounceLocalStart {
+        /// The partition.
+        partition: TopicPartition,
+        /// The first offset that stays on disk.
+        start: Offset,
+    },
     /// Reports a catalog that is in the bucket. Several requests with one index may each bring a part of the cuts.
     CatalogStored {
         /// The [`super::image::archive::ArchiveState::revision`] that the catalog covers.
@@ -389,7 +397,8 @@ pub struct AlterTopic {
     pub unset_config: Vec<String>,
     /// The settings in `set_config` that are stored as inherited, because no user has chosen their values.
     pub inherited: BTreeSet<String>,
-    /// Whether the leaders have just reported that every archived record is also on their disks. The metadata does not show that.
+    /// Whether the leaders have just reported that every archived record is also on their disks. The metadata show only the
+    /// deletions that were announced, and not those of a restore, a repair or release 0.2.0.
     pub is_archive_on_disk: bool,
 }
 

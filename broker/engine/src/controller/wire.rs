@@ -18,7 +18,7 @@ use quire_protocol::{
 use super::archive::HeadProposal;
 use super::group_configs::ChangeGroupConfig;
 use super::image::acls::AclChange;
-use super::image::archive::wire::{decode_cuts, encode_catalog};
+use super::image::archive::wire::{decode_cuts, decode_local_start, encode_catalog, encode_local_start};
 use super::image::events::Event;
 use super::image::logins::LoginRequest;
 use super::image::records::{
@@ -214,6 +214,9 @@ impl Request {
             Request::CatalogStored { index, cuts, cut_time } => {
                 Body::CatalogStored(encode_catalog(index, &cuts, cut_time))
             }
+            Request::AnnounceLocalStart { partition, start } => {
+                Body::AnnounceLocalStart(encode_local_start(partition, start))
+            }
             Request::ArchiveRemoved { topic } => Body::ArchiveRemoved(topic.0.to_vec()),
             Request::Restore(records) => {
                 Body::Restore(sent::Restore { records: records.iter().map(Record::encode).collect() })
@@ -398,6 +401,10 @@ impl Request {
                 cuts: decode_cuts(&sent.cuts)?,
                 cut_time: sent.cut_time.map(Timestamp),
             },
+            Body::AnnounceLocalStart(sent) => {
+                let (partition, start) = decode_local_start(&sent)?;
+                Request::AnnounceLocalStart { partition, start }
+            }
             Body::ArchiveRemoved(topic) => Request::ArchiveRemoved { topic: decode_topic_id(&topic)? },
             Body::AddAcl(acl) => Request::AddAcl(Acl::from_stored(Some(acl))?),
             Body::RemoveAcl(acl) => Request::RemoveAcl(Acl::from_stored(Some(acl))?),

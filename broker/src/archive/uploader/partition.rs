@@ -9,8 +9,9 @@ use quire_base::budget::Account;
 use quire_base::offload::offload;
 use quire_base::random::random;
 use quire_engine::archive::{PartitionUpload, UploadCause, UploadClock, UploadView};
-use quire_engine::controller::Image;
+use quire_engine::controller::{Image, Request};
 use quire_host::clock::{Clock, Now};
+use quire_host::metadata_log::Metadata;
 use quire_protocol::archive::ArchiveHead;
 use quire_protocol::archive_job::{ArchiveJob, JobReport, LocalLog, UploadLimits};
 use quire_protocol::{LeaderEpoch, Offset, TopicPartition};
@@ -88,6 +89,12 @@ impl LedPartition {
             {
                 return Err(UploadCause::DeletionPaused);
             }
+            if let ArchiveJob::Check { below: Some(below), .. } = job
+                && !announce_local_start(&archive, handle.id(), below).await
+            {
+                return Err(UploadCause::DeletionPaused);
+            }
+
             let context = JobContext {
                 bucket: &**archive.bucket().map_err(|error| UploadCause::Bucket(error.message.into()))?,
                 cluster: &archive.cluster_id,
@@ -132,6 +139,15 @@ impl Drop for LedPartition {
     fn drop(&mut self) {
         self.jobs.iter().for_each(AbortHandle::abort);
     }
+}
+
+/// Returns whether the controller lets the records below `start` leave the disks. The check of their objects then permits the deletion.
+async fn announce_local_start(archive: &Archive, partition: TopicPartition, start: Offset) -> bool {
+    let metadata = &archive.cluster.metadata;
+    if !metadata.image().may_leave_disks(partition, start) {
+        let _ = metadata.propose(Request::AnnounceLocalStart { partition, start }).await;
+    }
+    metadata.image().may_leave_disks(partition, start)
 }
 
 /// Returns the bytes of frames that a job holds at once.

@@ -173,6 +173,7 @@ pub(super) fn of_metadata(image: &Image, request: &Request) -> Vec<Event> {
         | Request::ReportMirrors(_)
         | Request::CommitArchiveHeads(_)
         | Request::TrimArchive { .. }
+        | Request::AnnounceLocalStart { .. }
         | Request::CatalogStored { .. }
         | Request::ArchiveRemoved { .. }
         | Request::PrepareDeadLetters { .. }

@@ -52,6 +52,17 @@ pub(in crate::controller) fn trim(
     Ok(record_if(is_change, ArchiveChange::Heads(vec![(id, head)])))
 }
 
+pub(in crate::controller) fn announce_local_start(
+    image: &Image,
+    id: TopicPartition,
+    start: Offset,
+) -> Vec<Record> {
+    let policy = image.replicated_topic(id.topic).and_then(|topic| image.archive_policy(topic));
+    let is_allowed =
+        policy.is_some_and(|policy| !policy.is_whole_on_disk) && start <= current_head(image, id).end;
+    record_if(is_allowed && !image.may_leave_disks(id, start), ArchiveChange::LocalStartAnnounced(id, start))
+}
+
 pub(in crate::controller) fn store_catalog(
     image: &Image,
     index: u64,

@@ -8,7 +8,7 @@ mod wire;
 use quire_protocol::archive::ArchiveHead;
 use quire_protocol::{LeaderEpoch, TopicPartition};
 
-pub(super) use decide::{commit_heads, confirm_removal, enable, store_catalog, trim};
+pub(super) use decide::{announce_local_start, commit_heads, confirm_removal, enable, store_catalog, trim};
 pub(super) use policy::{alter, check_settings};
 pub(super) use rewinding::rewind;
 

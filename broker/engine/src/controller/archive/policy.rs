@@ -47,7 +47,8 @@ pub(in crate::controller) fn alter(
             .any(|id| image.must_adopt(id) || image.archive_head(id).is_some_and(|it| !it.is_empty()))
     };
     // After a recovery, the bucket may have records that neither the head nor the disks have.
-    let is_on_disk = is_archive_on_disk && !before.partition_ids().any(|id| image.must_adopt(id));
+    let is_on_disk = is_archive_on_disk
+        && !before.partition_ids().any(|id| image.must_adopt(id) || image.may_have_left_disks(id));
     let why = match (image.archive_policy(before), image.archive_policy(after)) {
         (Some(_), None) if is_on(&after.notes.inert, DELETE_ON_DISABLE) || !has_records() => {
             // Generations start again with the next archive, so new leader epochs fence the uploads that are under way.

@@ -217,6 +217,9 @@ impl Image {
             // A broker that was rolled back appends records without checking their keys.
             self.change_topics(|topic| topic.keys.is_some(), |topic| topic.keys = None);
         }
+        if broker.level < Feature::LocalStarts.level() {
+            self.forget_local_starts();
+        }
         if has_new_directory {
             self.forget_reported_logs(broker.id);
         }

@@ -24,6 +24,8 @@ pub enum Feature {
     GroupLosses,
     /// The hashes that fit a topic's keys. Their use does not raise the level: an older broker's registration removes them.
     KeyLayouts,
+    /// The announced local starts of archived partitions. Their use does not raise the level: an older broker's registration removes them.
+    LocalStarts,
     /// The retry topics of groups. An older broker would not guard the writes to them.
     RetryTopics,
 }
@@ -45,9 +47,11 @@ impl Feature {
     /// Returns the lowest level that has this feature.
     pub fn level(self) -> Level {
         match self {
-            Feature::DoubtfulEpochs | Feature::GroupLosses | Feature::KeyLayouts | Feature::RetryTopics => {
-                Level(8)
-            }
+            Feature::DoubtfulEpochs
+            | Feature::GroupLosses
+            | Feature::KeyLayouts
+            | Feature::LocalStarts
+            | Feature::RetryTopics => Level(8),
         }
     }
 }

@@ -187,6 +187,33 @@ fn an_archive_that_is_also_on_disk_allows_compaction_and_the_key_index() {
 }
 
 #[test]
+fn the_controller_orders_a_local_deletion_and_a_setting_that_needs_every_record_on_disk() {
+    for change in ["cleanup.policy=compact", "key.index.enable=true"] {
+        // The leaders have made their reports before the deletion.
+        let alter = || {
+            let request =
+                AlterTopic { name: "t".into(), set_config: settings(change), ..AlterTopic::default() };
+            Request::AlterTopic(AlterTopic { is_archive_on_disk: true, ..request })
+        };
+        let announce = |it: &mut Archived, start: u64| {
+            it.send(Request::AnnounceLocalStart { partition: it.id, start: Offset(start) });
+            it.image().may_leave_disks(it.id, Offset(start))
+        };
+
+        let mut it = Archived::with_head("");
+        assert!(it.send(alter()));
+        assert_eq!([2, 5].map(|start| announce(&mut it, start)), [true, false], "the archive starts at 2");
+
+        let mut it = Archived::with_head("");
+        assert_eq!([5, 4, 11].map(|start| announce(&mut it, start)), [true, true, false], "it ends at 10");
+        it.send(it.trim(1, 4));
+        it.refuses(alter(), "only in the archive");
+        it.send(it.trim(1, 5));
+        assert!(it.send(alter()), "the records that have left the disks are gone");
+    }
+}
+
+#[test]
 fn objects_await_their_removal_and_those_of_a_deleted_topic_also_the_restore_points() {
     let turn_off = alter("remote.storage.enable=false remote.log.delete.on.disable=true");
     for (request, is_kept) in [(turn_off, true), (Request::DeleteTopic { name: "t".into() }, false)] {

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use quire_protocol::archive::ArchiveHead;
 use quire_protocol::{Offset, Timestamp, TopicId, TopicPartition};
 
+use super::features::Feature;
 use super::{Image, Topic};
 use crate::shared_map::{Difference, SharedMap};
 pub use policy::ArchivePolicy;
@@ -30,6 +31,8 @@ pub struct ArchiveState {
     is_enabled: bool,
     heads: SharedMap<TopicPartition, Arc<ArchiveHead>>,
     cuts: SharedMap<TopicPartition, Offset>,
+    /// See [`Image::may_leave_disks`].
+    local_starts: SharedMap<TopicPartition, Offset>,
     adopting: SharedMap<TopicPartition, ()>,
     /// The revision of each head's last change.
     revisions: SharedMap<TopicPartition, u64>,
@@ -56,6 +59,8 @@ pub enum ArchiveChange {
         /// The time of its cut.
         cut_time: Option<Timestamp>,
     },
+    /// A partition's replicas may delete their copies of the records below this offset.
+    LocalStartAnnounced(TopicPartition, Offset),
     /// A topic loses its heads, and its objects must be removed.
     Dropped(TopicId),
     /// A dropped topic's objects must be removed even if a restore point needs them.
@@ -103,6 +108,23 @@ impl Image {
     /// Whether the bucket may have a newer manifest than the head names, because the cluster was recovered from one broker.
     pub fn must_adopt(&self, id: TopicPartition) -> bool {
         self.archive.adopting.contains_key(&id)
+    }
+
+    /// Whether the local retention may delete a partition's records below `end`. The leader first announces that to the controller, which
+    /// orders it with a change that needs every record on disk. While a broker cannot announce, the controller allows no such change.
+    pub fn may_leave_disks(&self, id: TopicPartition, end: Offset) -> bool {
+        let announced = self.archive.local_starts.get(&id).copied().unwrap_or_default();
+        !self.supports(Feature::LocalStarts) || end <= announced.max(self.archive_start(id))
+    }
+
+    /// Whether the local retention may have deleted records that the archive still has, or may do so without another announcement.
+    pub(crate) fn may_have_left_disks(&self, id: TopicPartition) -> bool {
+        !self.supports(Feature::LocalStarts)
+            || self.archive.local_starts.get(&id).is_some_and(|announced| *announced > self.archive_start(id))
+    }
+
+    fn archive_start(&self, id: TopicPartition) -> Offset {
+        self.archive_head(id).map_or(Offset::ZERO, |head| head.start)
     }
 
     /// The end of a compacted topic's partition in the newest stored cut.
@@ -158,6 +180,7 @@ impl Image {
                     state.cuts.insert(*id, *end);
                 }
             }
+            ArchiveChange::LocalStartAnnounced(id, start) => _ = state.local_starts.insert(*id, *start),
             ArchiveChange::Dropped(topic) => {
                 state.revision += 1;
                 state.removals.insert(*topic, state.revision);
@@ -167,6 +190,7 @@ impl Image {
                     self.archive.heads.remove(&id);
                     self.archive.revisions.remove(&id);
                     self.archive.cuts.remove(&id);
+                    self.archive.local_starts.remove(&id);
                     self.archive.adopting.remove(&id);
                 }
             }
@@ -183,6 +207,11 @@ impl Image {
         for id in self.replicated_topic(topic).cloned().iter().flat_map(|topic| topic.partition_ids()) {
             self.archive.cuts.remove(&id);
         }
+    }
+
+    /// Makes all brokers agree with one that was rolled back, whose snapshots lack the announcements.
+    pub(crate) fn forget_local_starts(&mut self) {
+        self.archive.local_starts = SharedMap::default();
     }
 
     /// Pauses uploads and deletion, because the lost controllers may have committed later heads and catalogs.

@@ -12,8 +12,13 @@ type Result<T> = std::result::Result<T, DecodeError>;
 
 impl ArchiveChange {
     pub(crate) fn to_stored(&self) -> stored::ArchiveChanged {
+        let mut local_start = None;
         let change = match self {
             ArchiveChange::Enabled => Change::Enabled(true),
+            ArchiveChange::LocalStartAnnounced(id, start) => {
+                local_start = Some(encode_local_start(*id, *start));
+                Change::Enabled(true)
+            }
             ArchiveChange::Heads(heads) => Change::Heads(stored::ArchiveHeads {
                 heads: heads.iter().map(|(id, head)| encode_head(*id, Some(head))).collect(),
             }),
@@ -27,10 +32,14 @@ impl ArchiveChange {
             ArchiveChange::Purged(topic) => Change::Purged(topic.0.to_vec()),
             ArchiveChange::Removed(topic) => Change::Removed(topic.0.to_vec()),
         };
-        stored::ArchiveChanged { change: Some(change) }
+        stored::ArchiveChanged { change: Some(change), local_start }
     }
 
     pub(crate) fn from_stored(stored: stored::ArchiveChanged) -> Result<ArchiveChange> {
+        if let Some(announced) = &stored.local_start {
+            return decode_local_start(announced)
+                .map(|(id, start)| ArchiveChange::LocalStartAnnounced(id, start));
+        }
         Ok(match stored.change.ok_or(DecodeError::Unknown)? {
             Change::Enabled(_) => ArchiveChange::Enabled,
             Change::Heads(list) => {
@@ -63,6 +72,11 @@ impl ArchiveState {
             revision: self.revision,
             catalog: Some(encode_catalog(self.catalog_index, &cuts, self.cut_time)),
             heads: heads.collect(),
+            local_starts: self
+                .local_starts
+                .iter()
+                .map(|(id, start)| encode_local_start(*id, *start))
+                .collect(),
             adopting: self.adopting.keys().map(|id| encode_head(*id, None)).collect(),
             removals: self.removals.iter().map(|(id, revision)| (*revision, id.0.to_vec())).collect_map(),
             purged: self.purged.keys().map(|id| id.0.to_vec()).collect(),
@@ -77,6 +91,7 @@ impl ArchiveState {
             catalog_index: catalog.index,
             cut_time: catalog.cut_time.map(Timestamp),
             cuts: decode_cuts(&catalog.cuts)?.into_iter().collect(),
+            local_starts: stored.local_starts.iter().map(decode_local_start).collect::<Result<_>>()?,
             ..ArchiveState::default()
         };
         for entry in stored.heads {
@@ -112,6 +127,14 @@ pub(crate) fn encode_catalog(
 
 pub(crate) fn decode_cuts(cuts: &[stored::StoredCut]) -> Result<Vec<(TopicPartition, Offset)>> {
     cuts.iter().map(|cut| Ok((decode_id(&cut.topic_id, cut.partition)?, Offset(cut.end)))).collect()
+}
+
+pub(crate) fn encode_local_start(id: TopicPartition, start: Offset) -> stored::LocalStart {
+    stored::LocalStart { topic_id: id.topic.0.to_vec(), partition: id.partition.0, offset: start.0 }
+}
+
+pub(crate) fn decode_local_start(stored: &stored::LocalStart) -> Result<(TopicPartition, Offset)> {
+    Ok((decode_id(&stored.topic_id, stored.partition)?, Offset(stored.offset)))
 }
 
 pub(crate) fn encode_head(id: TopicPartition, head: Option<&ArchiveHead>) -> stored::PartitionHead {
