@@ -218,7 +218,8 @@ pub use admin::{
     UnwritableBroker, User, WrongClock,
 };
 pub use admin::{
-    DeletedTopic, DeletedTopics, HeldRecord, PurgeRemains, ShareGroupReport, ShareProgress, UndeletedTopic,
+    DeletedTopic, DeletedTopics, HeldRecord, PurgePreview, PurgeRemains, ShareGroupReport, ShareProgress,
+    UndeletedTopic,
 };
 pub use admin::{GroupChange, GroupPause, LastReset, LiveReset, PendingGroupChange, PreviousOffset};
 pub use client::Client;

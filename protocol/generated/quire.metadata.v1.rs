@@ -661,6 +661,9 @@ pub struct TopicImage {
     pub origin: i32,
     #[prost(message, optional, tag = "230")]
     pub keys: ::core::option::Option<TopicKeys>,
+    /// The names that the topic had before, each with the time until which it was in use (milliseconds since 1970).
+    #[prost(btree_map = "string, sint64", tag = "240")]
+    pub earlier_names: ::prost::alloc::collections::BTreeMap<::prost::alloc::string::String, i64>,
 }
 /// Replaces the facts about a topic's keys. It is written only while every broker has feature level 8.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -171,6 +171,7 @@ pub enum UploadCause {
     /// The transaction that starts at this offset is still open.
     OpenTransaction(Offset),
     /// A sweep cannot run, because another cluster may use this one's objects.
+    /// Or a local deletion waits, because the controller has not stored it.
     DeletionPaused,
 }
 

@@ -10,10 +10,11 @@ use quire_engine::controller::image::soft_deletion::SoftDeletion;
 use quire_engine::controller::topics::deleted_replicas;
 use quire_engine::controller::topics::soft_deletion::DeletionRequest;
 use quire_engine::controller::topics::undeletion::{SetAside, Undelete};
-use quire_engine::controller::{Image, Refusal, Request, Response};
+use quire_engine::controller::{Image, Record, Refusal, Request, Response};
 use quire_host::metadata_log::ProposeError;
 use quire_protocol::{
-    BrokerId, CollectBTree, ErrorCode, SET_ASIDE_INFIX, TopicId, command, is_internal_topic, limits, sentence,
+    BrokerId, CollectBTree, ErrorCode, SET_ASIDE_INFIX, Timestamp, TopicId, command, is_internal_topic,
+    limits, sentence,
 };
 use quire_shard::error::{RequestError, Result, unexpected_response};
 use tokio::time::timeout;
@@ -32,6 +33,7 @@ use crate::usage::topic_logs::TopicLogs;
 const WAIT_MAX: Duration = Duration::from_secs(8);
 const EPOCH_WAIT_MAX: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
+const PREVIEW_NAMES_MAX: usize = 1000;
 
 /// The copies that a purge leaves.
 #[derive(Default)]
@@ -44,6 +46,15 @@ pub(crate) struct PurgeRemains {
     pub(crate) standbys: BTreeMap<String, String>,
     /// The dead-letter and retry topics that were erased too.
     pub(crate) letter_topics: Vec<String>,
+}
+
+/// The dead-letter and retry topics that some purges concern.
+#[derive(Default)]
+pub(crate) struct PurgePreview {
+    /// Those that would be erased too.
+    pub(crate) erased: BTreeSet<String>,
+    /// Those for which a purge would be refused.
+    pub(crate) mixed: BTreeSet<String>,
 }
 
 /// Deletes a topic. Its records are unreadable when this returns; its files are removed later.
@@ -82,16 +93,14 @@ pub(super) async fn ensure_deleted(caller: &Caller, topic: &Topic) -> Result<()>
 /// selects only that one.
 pub(crate) async fn purge(caller: &Caller, name: &str) -> Result<PurgeRemains> {
     let image = caller.image();
-    let by_id = image.soft_deleted_topics().find(|topic| topic.id.to_string() == name);
+    let by_id = find_deleted_by_id(&image, name);
     if let Some(topic) = by_id {
         access::authorize_by_id(caller, &image, Operation::Delete, topic)?;
     }
     let name = by_id.map_or(name, |topic| &topic.name);
     authorize_deletion(caller, name)?;
-    let mut ids = Vec::from_iter(by_id.map(|topic| topic.id));
+    let mut ids = select_purged(&image, name, by_id);
     if by_id.is_none() {
-        let deleted = image.soft_deleted_topics().filter(|topic| *topic.name == *name);
-        ids.extend(deleted.chain(image.topic_named(name)).map(|topic| topic.id));
         ids.extend(caller.context.features.archive.find_retained_topics(name).await?);
     }
     if ids.is_empty() {
@@ -130,6 +139,59 @@ pub(crate) async fn purge(caller: &Caller, name: &str) -> Result<PurgeRemains> {
         absent_brokers: holders.filter(|id| !image.is_active(*id)).collect_set(),
         archive_clusters: folders.ok().flatten(),
     })
+}
+
+/// Finds the dead letters and retries that [`purge`] would meet for these names, one after the other.
+pub(crate) async fn preview_purge(caller: &Caller, names: &[String]) -> Result<PurgePreview> {
+    if names.len() > PREVIEW_NAMES_MAX {
+        let why = format!("the dead letters of at most {PREVIEW_NAMES_MAX} topics can be checked at once");
+        return Err(RequestError::new(ErrorCode::NotPossible, why));
+    }
+
+    let (mut image, mut preview) = (Image::clone(&caller.image()), PurgePreview::default());
+    for name in names {
+        let by_id = find_deleted_by_id(&image, name);
+        let name = by_id.map_or(name.as_str(), |topic| &topic.name);
+        if !access::is_allowed(&image, caller.requester(), Operation::Delete, Resource::Topic(name)) {
+            continue;
+        }
+        let mut ids = select_purged(&image, name, by_id);
+        let copies = image.find_purged_copies(name, &ids);
+        if copies.erased.is_empty() && copies.mixed.is_empty() && ids.is_empty() {
+            continue;
+        }
+        if ids.is_empty() && caller.context.features.archive.find_retained_topics(name).await?.is_empty() {
+            continue;
+        }
+
+        ids.extend(copies.erased.iter().map(|topic| topic.id));
+        preview.mixed.extend(copies.mixed.iter().map(|topic| topic.name.to_string()));
+        let is_protected =
+            |id: &TopicId| image.replicated_topic(*id).is_some_and(|topic| topic.is_protected());
+        if !copies.mixed.is_empty() || ids.iter().any(is_protected) {
+            continue;
+        }
+        preview.erased.extend(copies.erased.iter().map(|topic| topic.name.to_string()));
+        for id in ids {
+            image
+                .apply(&Record::TopicDeleted { id, deleted_at: Timestamp(0) })
+                .expect("the topic is in this image");
+        }
+    }
+    Ok(preview)
+}
+
+fn find_deleted_by_id<'a>(image: &'a Image, id: &str) -> Option<&'a Arc<Topic>> {
+    image.soft_deleted_topics().find(|topic| topic.id.to_string() == id)
+}
+
+/// Returns the topic that an id has selected, or else all topics with this name.
+fn select_purged(image: &Image, name: &str, by_id: Option<&Arc<Topic>>) -> Vec<TopicId> {
+    let deleted = image.soft_deleted_topics().filter(|topic| *topic.name == *name);
+    match by_id {
+        Some(topic) => vec![topic.id],
+        None => deleted.chain(image.topic_named(name)).map(|topic| topic.id).collect(),
+    }
 }
 
 /// A purge that left dead letters would not erase the records, and one that erased other topics' letters would lose jobs.

@@ -59,6 +59,16 @@ pub struct UndeletedTopic {
     pub end_offsets: BTreeMap<PartitionIndex, Offset>,
 }
 
+/// The dead-letter and retry topics that a purge concerns.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub struct PurgePreview {
+    /// Those that it would erase too.
+    pub erased: Vec<String>,
+    /// Those that may have other records too, so that it would be refused.
+    pub mixed: Vec<String>,
+}
+
 /// The copies that a purge has left, and those that it has erased.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
@@ -164,6 +174,16 @@ impl Admin {
     /// If there is no such topic, it is protected, or the request fails.
     pub async fn purge_topic(&self, name: &str) -> Result<(), Error> {
         self.purge_topic_with_remains(name).await.map(drop)
+    }
+
+    /// Finds the dead letters and retries that [`Admin::purge_topic`] would meet for these names, one after the other.
+    ///
+    /// # Errors
+    /// If there are more than 1,000 names, the broker runs release 0.2.0, or the request fails.
+    pub async fn preview_purge(&self, names: &[String]) -> Result<PurgePreview, Error> {
+        let request = control::PreviewPurgeRequest { names: names.to_vec() };
+        let (answer, _) = ask!(self, "preview purge", PreviewPurge, request);
+        Ok(PurgePreview { erased: answer.erased, mixed: answer.mixed })
     }
 
     /// Like [`Admin::purge_topic`], and returns the copies that the cluster cannot erase now.

@@ -70,7 +70,7 @@ pub use transactions::{
 pub use users::{Authority, User};
 
 pub use defaults::TopicDefaults;
-pub use deleted_topics::{DeletedTopic, DeletedTopics, PurgeRemains, UndeletedTopic};
+pub use deleted_topics::{DeletedTopic, DeletedTopics, PurgePreview, PurgeRemains, UndeletedTopic};
 pub use elections::{ElectionCandidate, ElectionPlan};
 pub use group_losses::{GroupLoss, LossCause};
 pub use groups::{

@@ -188,6 +188,47 @@ async fn a_purge_erases_the_letters_and_retries_of_its_topic_or_names_their_topi
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_purge_finds_the_letters_from_before_a_renaming() {
+    for has_namesake in [false, true] {
+        let broker = TestBroker::with_topic("t", 1).await;
+        let (client, admin) = (broker.client(), broker.client().admin());
+        client.producer().build().send("t", Record::new("k", "v")).await.expect("acknowledged");
+        let pool = client.consumer().group("g").topics(["t"]).workers(1);
+        let pool = pool.start(async |_| Err(HandlerError::dead("bad"))).await.expect("it starts");
+        until_stats(&pool, "the record is a letter", |stats| stats.dead == 1).await;
+        pool.shutdown().await.expect("it leaves");
+
+        let id = admin.describe_topic_metadata("t").await.expect("described").id;
+        admin.delete_topic("t").await.expect("deleted");
+        admin.undelete_topic(id, "renamed").await.expect("undeleted");
+        let letters = admin.describe_topic("dlq.g").await.expect("described");
+        assert_eq!(letters.config["dead.letter.origins"], "t", "the readers need no other permission");
+
+        if has_namesake {
+            // The letters can be those of either topic.
+            broker.create_topic(NewTopic::new("t").partitions(1)).await;
+            for name in ["renamed", "t"] {
+                assert_eq!(
+                    admin.preview_purge(&[name.to_owned()]).await.expect("a preview").mixed,
+                    ["dlq.g"]
+                );
+                let refusal = admin.purge_topic(name).await.expect_err("it is refused").to_string();
+                assert!(refusal.contains("quire topic delete dlq.g --purge"), "{refusal}");
+            }
+        } else {
+            assert_eq!(
+                admin.preview_purge(&["renamed".to_owned()]).await.expect("a preview").erased,
+                ["dlq.g"]
+            );
+            assert_eq!(
+                admin.purge_topic_with_remains("renamed").await.expect("purged").letter_topics,
+                ["dlq.g"]
+            );
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn finished_letters_and_retries_are_deleted_unless_a_reader_needs_them() {
     let broker = TestBroker::with_topic("t", 1).await;
     let (client, admin) = (broker.client(), broker.client().admin());

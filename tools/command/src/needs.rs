@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 use quire_client::{
-    Admin, ErrorCode, GroupProgress, GroupReport, Offset, PartitionIndex, RecordAges, TopicDescription,
+    Admin, ErrorCode, GroupProgress, GroupReport, Offset, PartitionIndex, PurgePreview, RecordAges,
+    TopicDescription,
 };
 use quire_protocol::CollectBTree;
 use quire_protocol::dead_letter::ORIGINS_SETTING;
@@ -132,12 +133,15 @@ pub async fn find_for_purge(admin: &Admin, topics: &[String]) -> Needs {
         found.map_err(|error| error.to_string())
     });
 
-    let names = topics.iter().chain(copies.iter().flat_map(|copies| &copies.erased)).collect_set();
+    let names = topics.iter().chain(copies.iter().flat_map(|copies| &copies.guarded.erased)).collect_set();
     let records = Vec::from_iter(names.into_iter().map(|topic| Records::all(topic)));
     let mut needs = find(admin, Removal::Deletion, &records).await;
     match copies {
-        Ok(Copies { erased, unknown }) => {
-            needs.notes.extend(erased.iter().map(|topic| {
+        Ok(Copies { guarded, unknown }) => {
+            needs.notes.extend(guarded.mixed.iter().map(|topic| {
+                format!("the purge will be refused, because {topic} may have copies of these records, and other records too")
+            }));
+            needs.notes.extend(guarded.erased.iter().map(|topic| {
                 format!("the purge also erases {topic}, which has dead letters or retries of these records")
             }));
             if !unknown.is_empty() {
@@ -154,34 +158,26 @@ pub async fn find_for_purge(admin: &Admin, topics: &[String]) -> Needs {
 
 /// The topics that may have copies of the records of purged topics.
 struct Copies {
-    /// Those that have only such copies. If a topic has other copies too, the brokers refuse the purge.
-    erased: BTreeSet<String>,
+    /// Those that list their origins.
+    guarded: PurgePreview,
     /// The dead-letter topics that list no origins.
     unknown: Vec<String>,
 }
 
 async fn find_copies(admin: &Admin, purged: &[String]) -> Result<Copies, quire_client::Error> {
-    let (live, deleted) = (admin.describe_all_topics().await?, admin.list_deleted_topics().await?.topics);
-    // The letters of a name also belong to the other topics of that name, which a purge by id leaves.
-    let is_last = |name: &str| {
-        live.iter().all(|it| it.name != name) && deleted.iter().filter(|it| it.name == name).count() == 1
+    let guarded = match admin.preview_purge(purged).await {
+        // A broker of release 0.2.0 erases no letters.
+        Err(error) if error.code() == Some(ErrorCode::InvalidRequest) => PurgePreview::default(),
+        preview => preview?,
     };
-    let by_id = deleted.iter().filter(|topic| purged.contains(&topic.id.to_string()) && is_last(&topic.name));
 
-    // The brokers purge one topic at a time.
-    let mut erased = BTreeSet::new();
-    for name in purged.iter().chain(by_id.map(|topic| &topic.name)) {
-        let copies = Vec::from_iter(live.iter().filter(|topic| origins_of(topic).any(|it| it == name)));
-        let is_gone = |origin: &str| origin == name || copies.iter().any(|topic| topic.name == origin);
-        erased.extend(copies.iter().filter(|it| origins_of(it).all(is_gone)).map(|it| it.name.clone()));
-    }
-
+    let live = admin.describe_all_topics().await?;
     let unknown = live.iter().filter(|topic| {
         is_dead_letter_topic(topic, |_| true)
             && origins_of(topic).next().is_none()
             && !purged.contains(&topic.name)
     });
-    Ok(Copies { erased, unknown: unknown.map(|topic| topic.name.clone()).collect() })
+    Ok(Copies { guarded, unknown: unknown.map(|topic| topic.name.clone()).collect() })
 }
 
 fn origins_of(topic: &TopicDescription) -> impl Iterator<Item = &str> {

@@ -335,8 +335,11 @@ fn retries_are_deleted_or_skipped_only_with_consent() {
     );
     expect_question("topic delete dlq.billing.retries", "warning: group billing would lose retries");
     expect_question("group delete billing", "warning: group billing has not started to read its retries");
-    expect_question("topic delete orders --purge", "warning: 1 outstanding dead letter of dlq.billing");
-    expect_question("topic delete orders --purge", "warning: group billing would lose retries");
+    expect_question(
+        "topic delete dlq.billing orders --purge",
+        "warning: 1 outstanding dead letter of dlq.billing",
+    );
+    expect_question("topic delete dlq.billing orders --purge", "warning: group billing would lose retries");
     assert_eq!(consume(&dev), [0]);
 
     run(&dev, "group retry billing");
@@ -351,10 +354,12 @@ fn retries_are_deleted_or_skipped_only_with_consent() {
     assert_eq!(consume(&dev), [0; 0]);
 
     // This test has made the dead-letter topic, so that topic may have other records.
+    let refused = notes(&dev, "topic delete orders --purge", 1);
     assert_contains(
-        &notes(&dev, "topic delete orders --purge", 1),
-        &["quire topic delete dlq.billing --purge"],
+        &refused,
+        &["will be refused, because dlq.billing", "quire topic delete dlq.billing --purge"],
     );
+    assert!(!refused.contains("also erases"), "{refused}");
     run(&dev, "topic delete dlq.billing --purge");
     assert_contains(&notes(&dev, "topic delete orders --purge", 0), &["topic dlq.billing.retries had its"]);
 }

@@ -65,6 +65,7 @@ impl Image {
                     mirror: None,
                     soft_deletion: None,
                     renamed_id: None,
+                    earlier_names: BTreeMap::new(),
                     undeletion: None,
                     stored_origin: *origin,
                     keys: None,
@@ -130,6 +131,13 @@ impl Image {
                 if self.topic_named(name).is_some() {
                     return Err(Conflict::TopicExists(name.clone()));
                 }
+                if let Some(undeletion) = undeletion {
+                    // The newcomer's renaming has no time of its own.
+                    self.change_topics(
+                        |topic| Some(topic.id) == undeletion.set_aside,
+                        |topic| _ = topic.earlier_names.insert(name.to_string(), undeletion.at),
+                    );
+                }
                 return self.change_topic(*id, |topic| {
                     (topic.name, topic.soft_deletion) = (name.clone(), None);
                     topic.undeletion.clone_from(undeletion);
@@ -146,6 +154,7 @@ impl Image {
                 let renamed = self.replicated_topic(*id).cloned().ok_or(Conflict::NoSuchTopic(*id))?;
                 self.remember_name(&renamed);
                 return self.change_topic(*id, |topic| {
+                    topic.earlier_names.insert(topic.name.to_string(), topic.in_use_until());
                     (topic.name, topic.renamed_id) = (name.clone(), Some(*public_id));
                     Ok(())
                 });

@@ -3,6 +3,8 @@
 //! A topic that the brokers have set up lists those topics as its *origins*, and its readers need the permission to read each origin too.
 //! Such a topic is *guarded*. A retry topic also belongs to its group: the group's members read it without a grant, and its writers
 //! must be allowed to reset the group.
+//!
+//! An origin keeps the name that its letters have in their headers. A renaming therefore changes neither the guard nor its readers.
 
 use std::sync::Arc;
 
@@ -10,7 +12,7 @@ use quire_protocol::acl::Operation;
 use quire_protocol::dead_letter::{ORIGINS_SETTING, TOPIC_SETTING};
 use quire_protocol::topic_config::values::items;
 use quire_protocol::transaction::IsolationLevel;
-use quire_protocol::{TopicId, retry};
+use quire_protocol::{Timestamp, TopicId, retry};
 
 use super::acls::{Authorization, Requester, Resource};
 use super::{Image, Topic};
@@ -34,6 +36,17 @@ impl Topic {
     /// Returns the group whose retry topic this is.
     pub fn retry_group(&self) -> Option<&str> {
         self.notes.inert.get(retry::GROUP_SETTING).map(String::as_str).filter(|group| !group.is_empty())
+    }
+
+    /// Returns the end of the time in which clients could use the topic under its present name.
+    pub(super) fn in_use_until(&self) -> Timestamp {
+        self.soft_deletion.map_or(Timestamp(i64::MAX), |deletion| deletion.deleted_at)
+    }
+
+    /// Whether clients could use the topic under this name at this time, or later.
+    fn has_used_name_since(&self, name: &str, time: Timestamp) -> bool {
+        (*self.name == *name && time <= self.in_use_until())
+            || self.earlier_names.get(name).is_some_and(|until| time <= *until)
     }
 }
 
@@ -106,26 +119,34 @@ impl Image {
 
     /// Finds the copies of the records of these topics, which all have or had this name.
     pub fn find_purged_copies(&self, name: &str, purged: &[TopicId]) -> PurgedCopies<'_> {
-        let all = || self.topics().chain(self.soft_deleted_topics());
-        let (gone, kept): (Vec<_>, Vec<_>) =
-            all().filter(|topic| *topic.name == *name).partition(|topic| purged.contains(&topic.id));
-        let mut copies = Vec::from_iter(all().filter(|topic| {
-            !purged.contains(&topic.id) && topic.letter_origins().any(|origin| origin == name)
-        }));
+        let all = self.topics().chain(self.soft_deleted_topics());
+        let (gone, kept): (Vec<_>, Vec<_>) = all.partition(|topic| purged.contains(&topic.id));
 
-        // An origin is a name. If another topic keeps that name, only the time shows that letters are not those of a purged topic.
-        if !kept.is_empty() {
-            let was_live_at =
-                |topic: &Topic, time| topic.soft_deletion.is_none_or(|deletion| time <= deletion.deleted_at);
-            copies.retain(|letters| gone.iter().any(|topic| was_live_at(topic, letters.created_at)));
-            return PurgedCopies { erased: Vec::new(), mixed: copies };
-        }
+        // An origin is a name. If several topics have had that name, only the time shows whose records the letters cannot have.
+        let is_shared = |letters: &Topic, origin: &str| {
+            kept.iter()
+                .any(|topic| *topic.name == *origin || topic.has_used_name_since(origin, letters.created_at))
+        };
+        let may_be_purged = |letters: &Topic, origin: &str| {
+            (origin == name && !is_shared(letters, origin))
+                || gone.iter().any(|topic| topic.has_used_name_since(origin, letters.created_at))
+        };
+        let copies = Vec::from_iter(
+            kept.iter()
+                .copied()
+                .filter(|letters| letters.letter_origins().any(|origin| may_be_purged(letters, origin))),
+        );
 
+        let has_only_purged = |letters: &Topic, origin: &str| {
+            (may_be_purged(letters, origin) && !is_shared(letters, origin))
+                || copies.iter().any(|topic| *topic.name == *origin)
+        };
         // A topic that a user has made can have records from before its first origin.
         let has_only_letters = |topic: &Topic| topic.notes.is_auto_created || topic.retry_group().is_some();
-        let is_purged = |origin: &str| origin == name || copies.iter().any(|topic| *topic.name == *origin);
-        let (erased, mixed) =
-            copies.iter().partition(|topic| has_only_letters(topic) && topic.letter_origins().all(is_purged));
+        let (erased, mixed) = copies.iter().partition(|letters| {
+            has_only_letters(letters)
+                && letters.letter_origins().all(|origin| has_only_purged(letters, origin))
+        });
         PurgedCopies { erased, mixed }
     }
 

@@ -179,6 +179,8 @@ pub struct Topic {
     pub soft_deletion: Option<SoftDeletion>,
     /// The topic's id in Kafka's protocol, if it was renamed. See [`Topic::public_id`].
     pub renamed_id: Option<TopicId>,
+    /// The names that the topic had before, each with the time until which it was in use. Its dead letters still list those names.
+    pub earlier_names: BTreeMap<String, Timestamp>,
     /// The topic's last undeletion.
     pub undeletion: Option<Arc<Undeletion>>,
     /// `None` if the topic was stored below feature level 6. See [`Topic::origin`].

@@ -198,6 +198,11 @@ impl Topic {
             mirror: self.mirror.as_deref().map(TopicMirror::to_stored),
             soft_deletion: self.soft_deletion.map(SoftDeletion::to_stored),
             public_id: self.renamed_id.map(|id| id.0.to_vec()),
+            earlier_names: self
+                .earlier_names
+                .iter()
+                .map(|(name, until)| (name.clone(), until.0))
+                .collect_map(),
             undeletion: self.undeletion.as_deref().map(Undeletion::to_stored),
             origin: Origin::to_stored(self.stored_origin),
             keys: self.keys.as_deref().map(TopicKeys::to_stored),
@@ -231,6 +236,11 @@ impl Topic {
             mirror: stored.mirror.map(TopicMirror::from_stored).transpose()?.map(Arc::new),
             soft_deletion: stored.soft_deletion.map(SoftDeletion::from_stored),
             renamed_id: stored.public_id.as_deref().map(decode_topic_id).transpose()?,
+            earlier_names: stored
+                .earlier_names
+                .into_iter()
+                .map(|(name, until)| (name, Timestamp(until)))
+                .collect_map(),
             undeletion: stored.undeletion.map(Undeletion::from_stored).transpose()?.map(Arc::new),
             stored_origin: Origin::from_stored(stored.origin),
             keys: stored.keys.map(TopicKeys::from_stored).map(Arc::new),

@@ -50,6 +50,9 @@ pub(super) async fn respond(session: &Session, request: Request) -> Result<Respo
         }
         Request::DeleteTopic(request) => Response::DeleteTopic(topics::delete(caller, request).await?),
         Request::PurgeTopic(request) => Response::PurgeTopic(topics::purge(caller, request).await?),
+        Request::PreviewPurge(request) => {
+            Response::PreviewPurge(topics::preview_purge(caller, request).await?)
+        }
         Request::UndeleteTopic(request) => Response::UndeleteTopic(topics::undelete(caller, request).await?),
         Request::ListDeletedTopics(_) => Response::ListDeletedTopics(topics::list_deleted(caller).await),
         Request::TrimTopic(request) => Response::TrimTopic(offsets::trim_topic(caller, request).await?),
@@ -225,6 +228,7 @@ pub(super) fn request_label(request: Option<&Request>) -> &'static str {
         Request::TopicDefaults(_) => "topic_defaults",
         Request::DeleteTopic(_) => "delete_topic",
         Request::PurgeTopic(_) => "purge_topic",
+        Request::PreviewPurge(_) => "preview_purge",
         Request::UndeleteTopic(_) => "undelete_topic",
         Request::ListDeletedTopics(_) => "list_deleted_topics",
         Request::TrimTopic(_) => "trim_topic",

@@ -97,6 +97,17 @@ pub(super) async fn purge(caller: &Caller, request: DeleteTopicRequest) -> Resul
     })
 }
 
+pub(super) async fn preview_purge(
+    caller: &Caller,
+    request: control::PreviewPurgeRequest,
+) -> Result<control::PreviewPurgeResponse> {
+    let preview = deletion::preview_purge(caller, &request.names).await?;
+    Ok(control::PreviewPurgeResponse {
+        erased: Vec::from_iter(preview.erased),
+        mixed: Vec::from_iter(preview.mixed),
+    })
+}
+
 pub(super) async fn undelete(
     caller: &Caller,
     request: control::UndeleteTopicRequest,
