@@ -1155,7 +1155,7 @@ pub struct MirrorAborting {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ArchiveChanged {
-    /// Set with `enabled`, so that release 0.2.0 reads a record without an effect. It is written only while every broker has feature level 8.
+    /// Set with `enabled`, which has no effect in release 0.2.0. It is written only while every broker has feature level 8.
     #[prost(message, optional, tag = "8")]
     pub local_start: ::core::option::Option<LocalStart>,
     #[prost(oneof = "archive_changed::Change", tags = "1, 2, 3, 4, 5, 6, 7")]
