@@ -90,6 +90,7 @@ checks! {
     RoundTripsSlow "round-trips-slow" Warning,
     BrokerAbsent "broker-absent" Warning,
     UsersExpiring "users-expiring" Warning,
+    TimestampsRefused "timestamps-refused" Warning,
     DeadLettersUnchecked "dead-letters-unchecked" Warning,
     DeadLettersWithoutCopies "dead-letters-without-copies" Warning,
     MirrorLagging "mirror-lagging" Warning,

@@ -450,6 +450,8 @@ pub const CLOCK_VERDICT_POLL_INTERVAL: Duration = Duration::from_millis(10);
 pub const CLOCK_RESTART_GAP_MAX: Duration = Duration::from_secs(24 * 3600);
 /// How long a standalone broker suspends time-based retention after its wall clock jumped or became suspect.
 pub const CLOCK_JUMP_SETTLE_TIME: Duration = Duration::from_secs(3600);
+/// How long the status reports that a broker has refused a record for its timestamp.
+pub const TIMESTAMP_REFUSAL_REPORT_TIME: Duration = Duration::from_secs(600);
 /// Default delay before a returned preferred leader leads again.
 pub const LEADER_RETURN_DEFAULT: Duration = Duration::from_secs(60);
 /// Partitions that move back to their preferred leaders at once.

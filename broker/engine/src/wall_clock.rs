@@ -1,4 +1,4 @@
-//! Decides whether a broker may use its wall clock for time-based retention.
+//! Decides how far a broker may rely on its wall clock: for retention, for append times, and for the limits on records' timestamps.
 //!
 //! A wall clock can be wrong from the start, or jump. Deleting records too early loses them and keeping them
 //! too long does not, so retention pauses while the clock is untrusted.
@@ -12,6 +12,11 @@
 //! the previous time while the clock is untrusted ([`TimestampFloor`]). A broker whose clock has been behind since
 //! startup uses the other brokers' time once the controller reports the difference. It can be elected before
 //! that report, so it appends nothing until then.
+//!
+//! A record must not be refused because of a wrong clock. So the limits on timestamps count from every time that
+//! may be the right one ([`PossibleOffsets`]), until other brokers confirm the clock.
+
+use std::ops::RangeInclusive;
 
 use quire_protocol::{Timestamp, limits};
 
@@ -33,6 +38,34 @@ impl TimestampFloor {
     }
 }
 
+/// The bounds of the right time's offset from the monotonic clock (ms).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct PossibleOffsets {
+    /// The offset of the earliest time that may be right.
+    pub min_ms: i64,
+    /// The offset of the latest one.
+    pub max_ms: i64,
+}
+
+impl PossibleOffsets {
+    /// Any time may be right.
+    pub const ANY: PossibleOffsets = PossibleOffsets { min_ms: i64::MIN, max_ms: i64::MAX };
+
+    /// Returns the times that may be right now. They include `wall`, because the clock may have jumped since the last sample.
+    pub fn times(self, now: Time, wall: Timestamp) -> RangeInclusive<Timestamp> {
+        let at = |offset_ms: i64| Timestamp(offset_ms.saturating_add(elapsed_ms(now)));
+        at(self.min_ms).min(wall)..=at(self.max_ms).max(wall)
+    }
+
+    fn only(offset_ms: i64) -> PossibleOffsets {
+        PossibleOffsets { min_ms: offset_ms, max_ms: offset_ms }
+    }
+
+    fn including(self, offset_ms: i64) -> PossibleOffsets {
+        PossibleOffsets { min_ms: self.min_ms.min(offset_ms), max_ms: self.max_ms.max(offset_ms) }
+    }
+}
+
 /// Tracks whether a broker's wall clock can be trusted.
 #[derive(Debug)]
 pub struct WallClock {
@@ -46,6 +79,12 @@ pub struct WallClock {
     jumped_at: Option<Time>,
     /// Whether appends wait for the controller's first comparison of this clock with the other brokers'.
     awaits_verdict: bool,
+    /// The offsets of all samples since other brokers last confirmed the clock. Waiting does not show which side of a jump is right.
+    unconfirmed: Option<PossibleOffsets>,
+    /// The offset that a time of the last run would have had at this start, if it was far from the clock's. A confirmation removes it.
+    last_run_ahead_ms: Option<i64>,
+    /// When a record was last refused for its timestamp, and how far that was ahead of the clock (ms).
+    refused: Option<(Time, i64)>,
 }
 
 impl WallClock {
@@ -58,12 +97,17 @@ impl WallClock {
             was_trusted: false,
             jumped_at: None,
             awaits_verdict: verdict == ClockStatus::Pending,
+            unconfirmed: None,
+            last_run_ahead_ms: None,
+            refused: None,
         }
     }
 
     /// Samples the wall clock. Returns by how much it has jumped since the last sample (ms), if it has.
     pub fn detect_jump(&mut self, now: Time, wall: Timestamp) -> Option<i64> {
         let ahead_ms = wall.0.saturating_sub(elapsed_ms(now));
+        self.unconfirmed =
+            Some(self.unconfirmed.unwrap_or(PossibleOffsets::only(ahead_ms)).including(ahead_ms));
         let before = self.ahead_ms.replace(ahead_ms)?;
         if self.is_trusted(now) {
             (self.trusted_ahead_ms, self.was_trusted) = (Some(before), true);
@@ -76,6 +120,8 @@ impl WallClock {
             return None;
         }
         self.jumped_at = Some(now);
+        // The jump may have corrected the clock.
+        self.refused = None;
         Some(jump)
     }
 
@@ -85,7 +131,10 @@ impl WallClock {
         let since_ms = wall.0.saturating_sub(earlier.0);
         let is_behind = since_ms < -(limits::CLOCK_JUMP_MIN.as_millis() as i64);
         let is_doubtful = is_behind || since_ms > limits::CLOCK_RESTART_GAP_MAX.as_millis() as i64;
-        self.jumped_at = if is_doubtful { Some(now) } else { self.jumped_at };
+        if is_doubtful {
+            self.jumped_at = Some(now);
+            self.last_run_ahead_ms = Some(earlier.0.saturating_sub(elapsed_ms(now)));
+        }
         is_doubtful
     }
 
@@ -100,8 +149,10 @@ impl WallClock {
         // The reported difference is useless if the clock has jumped since.
         let is_current = self.jumped_at.is_none_or(|jumped_at| jumped_at <= looked_at);
         self.awaits_verdict &= matches!(verdict, ClockStatus::Wrong { .. }) && !is_current;
-        if verdict == ClockStatus::Right {
-            self.jumped_at.take_if(|jumped_at| *jumped_at <= looked_at);
+        if verdict == ClockStatus::Right && is_current {
+            self.jumped_at = None;
+            self.unconfirmed = self.ahead_ms.map(PossibleOffsets::only);
+            self.last_run_ahead_ms = None;
         }
         if let ClockStatus::Wrong { ahead_ms: wrong_ms } = verdict
             && !self.was_trusted
@@ -117,6 +168,35 @@ impl WallClock {
     pub fn timestamp_floor(&self, now: Time) -> TimestampFloor {
         let is_needed = !self.is_trusted(now) && !mutant::is_on(Mutant::StampedAfterJump);
         TimestampFloor(self.trusted_ahead_ms.filter(|_| is_needed).unwrap_or(TimestampFloor::NONE.0))
+    }
+
+    /// Returns the bounds of the right time. A clock that differs from the other brokers', or is not compared with them yet, gives none.
+    pub fn possible_offsets(&self, now: Time) -> PossibleOffsets {
+        let (ClockStatus::Alone | ClockStatus::Right, Some(sampled)) = (self.verdict, self.unconfirmed)
+        else {
+            return PossibleOffsets::ANY;
+        };
+
+        match self.last_run_ahead_ms {
+            // The clock is still behind the last run, and the length of the stop is unknown.
+            Some(last_run_ms) if self.ahead_ms < Some(last_run_ms) => {
+                PossibleOffsets { max_ms: i64::MAX, ..sampled }
+            }
+            // A long stop is ordinary, so that doubt ends with the wait for retention.
+            Some(last_run_ms) if !self.is_trusted(now) => sampled.including(last_run_ms),
+            _ => sampled,
+        }
+    }
+
+    /// Notes that a record was refused for a timestamp that is `ahead_ms` ahead of this clock. Either clock may be the wrong one.
+    pub fn on_refused_timestamp(&mut self, now: Time, ahead_ms: i64) {
+        self.refused = Some((now, ahead_ms));
+    }
+
+    /// Returns how far the last refused timestamp was ahead of this clock (ms), if the refusal is recent.
+    pub fn refused_ahead_ms(&self, now: Time) -> Option<i64> {
+        let (refused_at, ahead_ms) = self.refused?;
+        (now < refused_at + limits::TIMESTAMP_REFUSAL_REPORT_TIME).then_some(ahead_ms)
     }
 
     /// Whether appends wait for the first verdict. A clock that is behind would give records old timestamps,

@@ -1,13 +1,14 @@
 //! The monotonic and wall clocks that the broker's event loops read.
 
 use std::fmt::{self, Debug};
+use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use quire_engine::Time;
 use quire_engine::controller::brokers::clocks::ClockStatus;
-use quire_engine::wall_clock::{TimestampFloor, WallClock};
+use quire_engine::wall_clock::{PossibleOffsets, TimestampFloor, WallClock};
 use quire_protocol::sync::lock;
 use quire_protocol::{Timestamp, limits};
 use tokio::sync::watch;
@@ -59,6 +60,9 @@ struct ClockState {
     awaits_verdict: AtomicBool,
     /// The [`TimestampFloor`] for new records.
     lead_ms: AtomicI64,
+    /// The two bounds of [`PossibleOffsets`].
+    offset_min_ms: AtomicI64,
+    offset_max_ms: AtomicI64,
     /// When to sample again even without a jump (ms since the origin), since a stable clock gains trust.
     next_sample_ms: AtomicI64,
 }
@@ -86,6 +90,8 @@ impl SystemClock {
             ahead_ms: AtomicI64::new(0),
             awaits_verdict: AtomicBool::new(verdict == ClockStatus::Pending),
             lead_ms: AtomicI64::new(TimestampFloor::NONE.0),
+            offset_min_ms: AtomicI64::new(PossibleOffsets::ANY.min_ms),
+            offset_max_ms: AtomicI64::new(PossibleOffsets::ANY.max_ms),
             next_sample_ms: AtomicI64::new(0),
         };
         SystemClock { origin: Instant::now(), state: Arc::new(state), jumps: watch::Sender::new(()) }
@@ -118,6 +124,35 @@ impl SystemClock {
         }
     }
 
+    /// Whether the wall clock agreed with the other brokers' clocks at the last comparison.
+    pub fn is_confirmed(&self) -> bool {
+        self.lock_wall_clock().status() == ClockStatus::Right
+    }
+
+    /// Returns the times that may be the right one now. Only a clock without any doubt gives a single time.
+    pub fn possible_times(&self) -> RangeInclusive<Timestamp> {
+        let now = self.now();
+        let offsets = PossibleOffsets {
+            min_ms: self.state.offset_min_ms.load(Ordering::Relaxed),
+            max_ms: self.state.offset_max_ms.load(Ordering::Relaxed),
+        };
+        offsets.times(now.time, now.wall)
+    }
+
+    /// Notes that a record was refused for this timestamp, and returns how far the timestamp is ahead of the wall clock.
+    pub fn on_refused_timestamp(&self, timestamp: Timestamp) -> ClockSkew {
+        let now = self.now();
+        let ahead_ms = timestamp.0.saturating_sub(now.wall.0);
+        self.lock_wall_clock().on_refused_timestamp(now.time, ahead_ms);
+        ClockSkew(ahead_ms)
+    }
+
+    /// Returns how far the last refused timestamp was ahead of the wall clock, if the refusal is recent.
+    pub fn refused_skew(&self) -> Option<ClockSkew> {
+        let now = self.now();
+        self.lock_wall_clock().refused_ahead_ms(now.time).map(ClockSkew)
+    }
+
     fn lock_wall_clock(&self) -> MutexGuard<'_, WallClock> {
         lock(&self.state.wall)
     }
@@ -126,6 +161,9 @@ impl SystemClock {
     fn publish_trust(&self, wall: &WallClock, time: Time) -> bool {
         let is_trusted = wall.is_trusted(time);
         let next_sample_ms = if is_trusted { i64::MAX } else { elapsed_ms(time) + SAMPLE_INTERVAL_MS };
+        let offsets = wall.possible_offsets(time);
+        self.state.offset_min_ms.store(offsets.min_ms, Ordering::Relaxed);
+        self.state.offset_max_ms.store(offsets.max_ms, Ordering::Relaxed);
         self.state.lead_ms.store(wall.timestamp_floor(time).0, Ordering::Relaxed);
         self.state.awaits_verdict.store(wall.awaits_first_check(), Ordering::Release);
         self.state.is_trusted.store(is_trusted, Ordering::Relaxed);
@@ -253,6 +291,17 @@ mod tests {
         let now = clock.now();
         assert!(!now.awaits_verdict && clock.wait_for_skew_check().now_or_never().is_some());
         assert!((now.timestamp.0 - now.wall.0).abs_diff(DAY_MS) <= DRIFT_MS_MAX, "{now:?}");
+    }
+
+    #[test]
+    fn only_a_confirmed_clock_rules_out_another_time() {
+        let clock = SystemClock::for_cluster_member();
+        let tomorrow = Timestamp(clock.now().wall.0 + 24 * 3600 * 1000);
+        assert!(clock.possible_times().contains(&tomorrow));
+        clock.on_skew_check(clock.now(), ClockStatus::Right);
+        assert!(!clock.possible_times().contains(&tomorrow));
+        clock.on_skew_check(clock.now(), ClockStatus::Wrong { ahead_ms: -60_000 });
+        assert!(clock.possible_times().contains(&tomorrow));
     }
 
     #[test]

@@ -11,10 +11,8 @@ use std::marker::PhantomData;
 use std::sync::Arc;
 
 use quire_engine::group::LogBounds;
-use quire_host::clock::{Clock, SystemClock};
-use quire_protocol::batch::TimestampLimits;
 use quire_protocol::topic_config::archive::is_on;
-use quire_protocol::topic_config::{LEADER_ACKS, MessageTimestampType, TopicConfig, timestamp_limits};
+use quire_protocol::topic_config::{LEADER_ACKS, TopicConfig};
 use quire_protocol::{
     LeaderEpoch, OFFSETS_TOPIC, Offset, PartitionIndex, TopicId, TopicPartition, is_internal_topic,
 };
@@ -140,19 +138,6 @@ impl<'a, P: AuthorizedOperation> AuthorizedTopic<'a, P> {
             return Err(not_leader_error(known.leader));
         }
         Ok(AuthorizedPartition::new(self.caller, handle))
-    }
-}
-
-impl WritablePartition<'_> {
-    /// Returns the timestamps that the topic accepts now.
-    pub(crate) fn timestamp_limits(&self) -> TimestampLimits {
-        let image = self.caller.image();
-        match image.topic(self.id().topic) {
-            Some(topic) if topic.config.timestamp_type == MessageTimestampType::CreateTime => {
-                timestamp_limits(&topic.notes.inert, SystemClock::new().now().timestamp)
-            }
-            _ => TimestampLimits::NONE,
-        }
     }
 }
 

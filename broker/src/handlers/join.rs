@@ -31,8 +31,10 @@ pub(crate) async fn create_token(caller: &Caller, age: Duration) -> Result<JoinT
         return change.finish(Err(RequestError::new(ErrorCode::NotAuthorized, message)));
     }
     let issuer = TokenIssuer { principal: principal.as_str().into(), host: Some(caller.host) };
-    let token =
-        change.finish_on(cluster::issue_token(&*context.metadata, age, issuer).await, JoinToken::id)?;
+    let token = change.finish_on(
+        cluster::issue_token(&*context.metadata, &context.clock, age, issuer).await,
+        JoinToken::id,
+    )?;
     tracing::info!(principal, id = token.id(), "made a join token");
     Ok(token)
 }

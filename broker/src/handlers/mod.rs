@@ -55,6 +55,7 @@ pub(crate) mod standby;
 pub(crate) mod status;
 pub(crate) mod throttle;
 mod time_ranges;
+mod timestamps;
 pub(crate) mod topic_pattern;
 pub(crate) mod topics;
 pub(crate) mod transactional_offsets;

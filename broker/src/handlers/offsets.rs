@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quire_base::tasks::spawn_blocking;
-use quire_host::clock::{Clock, SystemClock};
+use quire_host::clock::Clock;
 use quire_protocol::frame::FrameHeader;
 use quire_protocol::key_layout::KeyLayout;
 use quire_protocol::transaction::{IsolationLevel, OpenTransaction};
@@ -132,7 +132,7 @@ impl<'a> OffsetFinder<'a> {
         let found =
             self.caller.context.partitions.leader_replica(TopicPartition { topic: self.topic, partition });
         let open = found.map(|partition| partition.reader().open_transactions()).unwrap_or_default();
-        open.into_iter().map(|open| (open, elapsed_ms(open.started_at))).collect()
+        open.into_iter().map(|open| (open, elapsed_ms(self.caller, open.started_at))).collect()
     }
 
     /// Returns how long ago the record at this offset was appended, if it can be read.
@@ -317,14 +317,14 @@ async fn record_age_ms(caller: &Caller, id: TopicPartition, offset: Offset) -> O
     if let Some(log) = archived::open(caller, &partition).filter(|log| offset < log.end) {
         let found =
             timeout(OPTIONAL_LOOKUP_TIME_MAX, Box::pin(archived::first_append(&log, offset, None))).await;
-        return found.ok()?.ok()?.map(|(_, appended_at)| elapsed_ms(appended_at));
+        return found.ok()?.ok()?.map(|(_, appended_at)| elapsed_ms(caller, appended_at));
     }
     let frame = frame_header_at(caller, &partition, offset).await.ok()??;
-    Some(elapsed_ms(frame.append_time))
+    Some(elapsed_ms(caller, frame.append_time))
 }
 
-fn elapsed_ms(since: Timestamp) -> u64 {
-    SystemClock::new().now().timestamp.0.saturating_sub(since.0).max(0) as u64
+fn elapsed_ms(caller: &Caller, since: Timestamp) -> u64 {
+    caller.context.clock.now().timestamp.0.saturating_sub(since.0).max(0) as u64
 }
 
 /// Returns the header of the committed batch that holds this offset, or of the next one. Takes a lookup

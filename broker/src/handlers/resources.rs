@@ -12,6 +12,7 @@ use quire_shard::WriteBlocker;
 use super::addresses;
 use super::context::Context;
 use super::holes::hole_findings;
+use super::timestamps::refusal_finding;
 use crate::findings::{Finding, Reporter, RoundedDuration};
 use crate::health_checks::Check;
 use crate::process;
@@ -38,6 +39,7 @@ pub(crate) fn update_findings(context: &Context, disk: Option<DiskSpace>) {
     let mut findings = vec![
         context.cluster.quorum_finding(),
         context.cluster.slowness_finding(),
+        refusal_finding(context),
         disk.and_then(|disk| disk_finding(broker, disk)),
         is_full.then(|| full_disk_finding(broker)),
         longest.and_then(|(segments, id)| segments_finding(&image.partition_name(id), segments)),

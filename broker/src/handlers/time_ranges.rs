@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quire_host::clock::{Clock, SystemClock};
+use quire_host::clock::Clock;
 use quire_protocol::archive::DeletedTimes;
 use quire_protocol::transaction::IsolationLevel;
 use quire_protocol::{Offset, TimeRange, Timestamp};
@@ -70,6 +70,6 @@ pub(super) async fn has_deleted(
 
     // An idle partition is empty because its records have expired, and it must not fail every read of its topic's last hour.
     let age =
-        Duration::from_millis(SystemClock::new().now().timestamp.0.saturating_sub(from.0).max(0) as u64);
+        Duration::from_millis(caller.context.clock.now().timestamp.0.saturating_sub(from.0).max(0) as u64);
     Ok(partition.config().retention.is_none_or(|retention| age >= retention))
 }

@@ -102,10 +102,14 @@ fn every_claim_is_checked() {
         (json!({"azp": ["billing"]}), "principal_claim"),
     ] {
         let outcome = verify(&changes);
-        assert!(
-            matches!(outcome, Err(TokenError::Invalid(why)) if why.contains(expected)),
-            "{changes}: {outcome:?}"
-        );
+        let why = match (outcome, expected) {
+            (Err(TokenError::OutsideLifetime(why)), "has expired" | "not valid yet") => why,
+            (Err(TokenError::Invalid(why)), _) if !["has expired", "not valid yet"].contains(&expected) => {
+                why
+            }
+            (outcome, _) => panic!("{changes}: {outcome:?}"),
+        };
+        assert!(why.contains(expected), "{changes}: {why}");
     }
 }
 

@@ -36,6 +36,8 @@ pub(crate) enum TokenError {
     UnusableKey,
     /// As `UnknownKey`, but the issuer's current keys could not be loaded, so the token may be valid.
     KeysUnavailable,
+    /// The token has expired or is not valid yet, unless the broker's clock is wrong. It has the message for the client.
+    OutsideLifetime(&'static str),
     /// The client gets this message.
     Invalid(&'static str),
 }
@@ -64,7 +66,7 @@ impl KeySet {
         for key in self.usable.iter().filter_map(|key| key.for_header(&header)).take(KEYS_TRIED_MAX) {
             let why = match jsonwebtoken::decode(token, key, &validation).map_err(|error| error.into_kind()) {
                 Ok(decoded) => {
-                    return check_claims(&decoded.claims, config, now).map_err(TokenError::Invalid);
+                    return check_claims(&decoded.claims, config, now);
                 }
                 Err(ErrorKind::InvalidSignature) => continue,
                 Err(ErrorKind::InvalidIssuer) => WRONG_ISSUER,
@@ -104,7 +106,7 @@ impl KeySet {
         if claims.get("iss").and_then(Value::as_str) != Some(config.issuer.as_str()) {
             return Err(TokenError::Invalid(WRONG_ISSUER));
         }
-        check_claims(&claims, config, now).map_err(TokenError::Invalid)
+        check_claims(&claims, config, now)
     }
 
     fn missing_key_error(&self, id: Option<&str>) -> TokenError {
@@ -122,21 +124,27 @@ fn check_claims(
     claims: &Map<String, Value>,
     config: &OAuthConfig,
     now: Timestamp,
-) -> Result<VerifiedToken, &'static str> {
-    check_audience(claims, config)?;
+) -> Result<VerifiedToken, TokenError> {
+    check_audience(claims, config).map_err(TokenError::Invalid)?;
     let time = |seconds: &Value| seconds.as_f64().map(|seconds| Timestamp((seconds * 1000.0) as i64));
     let leeway_ms = config.leeway.as_millis() as i64;
-    let expires_at = claims.get("exp").and_then(time).ok_or("the token lacks a number in the claim exp")?;
+    let expires_at = claims
+        .get("exp")
+        .and_then(time)
+        .ok_or(TokenError::Invalid("the token lacks a number in the claim exp"))?;
     let accepted_until = Timestamp(expires_at.0.saturating_add(leeway_ms));
     if accepted_until <= now {
-        return Err("the token has expired");
+        return Err(TokenError::OutsideLifetime("the token has expired by the broker's clock"));
     }
     if claims.get("nbf").is_some_and(|start| time(start).is_none_or(|start| start.0 > now.0 + leeway_ms)) {
-        return Err("the token is not valid yet: compare the clocks of issuer and broker");
+        return Err(TokenError::OutsideLifetime(
+            "the token is not valid yet: compare the clocks of issuer and broker",
+        ));
     }
     let principal = claims.get(&config.principal_claim).and_then(Value::as_str);
-    let principal = principal
-        .ok_or("the claim that the broker's oauth.principal_claim names is missing or not a string")?;
+    let principal = principal.ok_or(TokenError::Invalid(
+        "the claim that the broker's oauth.principal_claim names is missing or not a string",
+    ))?;
     Ok(VerifiedToken { principal: principal.to_owned(), expires_at, accepted_until })
 }
 

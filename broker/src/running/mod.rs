@@ -239,7 +239,7 @@ impl Running {
         let cluster = &self.components().logs.cluster;
         // The data directory gives the permissions of `admin`.
         let issuer = TokenIssuer { principal: Acl::ADMINISTRATOR.into(), host: None };
-        let issued = cluster::issue_token(&cluster.metadata, age, issuer).await;
+        let issued = cluster::issue_token(&cluster.metadata, &self.context().clock, age, issuer).await;
         let token = issued.map_err(|error| TokenError(error.to_string()))?;
         self.context().audit(|| {
             Event::change("token.create").on(&token.id()).with_detail("valid_seconds", age.as_secs())

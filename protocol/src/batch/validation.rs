@@ -77,6 +77,8 @@ pub enum ValidationError {
     Timestamps {
         /// The indexes of the first [`limits::RECORD_ERRORS_MAX`] of them.
         records: Vec<u32>,
+        /// The timestamp of the first of them.
+        first: Timestamp,
         /// Describes the first of them.
         message: String,
     },
@@ -132,6 +134,7 @@ pub fn validate(
         let message = rules.timestamps.describe_excess(*first);
         return Err(ValidationError::Timestamps {
             records: mistimed.iter().map(|(index, _)| *index).collect(),
+            first: *first,
             message,
         });
     }

@@ -7,6 +7,7 @@ mod table;
 pub mod values;
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use crate::CollectBTree;
@@ -222,14 +223,14 @@ pub fn in_plain_numbers(settings: BTreeMap<String, String>) -> BTreeMap<String, 
     settings.into_iter().map(plain).collect_map()
 }
 
-/// Returns the timestamps that a topic with these noted settings accepts at the time `now`.
-pub fn timestamp_limits(noted: &BTreeMap<String, String>, now: Timestamp) -> TimestampLimits {
+/// Returns the timestamps that a topic with these noted settings accepts at any of the times `now`.
+pub fn timestamp_limits(noted: &BTreeMap<String, String>, now: RangeInclusive<Timestamp>) -> TimestampLimits {
     let millis = |name| noted.get(name).and_then(|value| value.parse::<i64>().ok());
     let after = millis(TIMESTAMP_AFTER_MAX).unwrap_or(TIMESTAMP_AFTER_MS_DEFAULT);
     let before = millis(TIMESTAMP_BEFORE_MAX).filter(|before| *before < i64::MAX);
     TimestampLimits {
-        earliest: Timestamp(before.map_or(i64::MIN, |before| now.0.saturating_sub(before))),
-        latest: Timestamp(now.0.saturating_add(after)),
+        earliest: Timestamp(before.map_or(i64::MIN, |before| now.start().0.saturating_sub(before))),
+        latest: Timestamp(now.end().0.saturating_add(after)),
     }
 }
 

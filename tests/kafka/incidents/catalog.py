@@ -11,6 +11,7 @@ NOT_PROVOKED = {
     "dead-letters-failing",  # A test of the client provokes it, in client/tests/with_broker/retrying.rs.
     "dead-letters-unchecked",  # It needs a group that a broker of 0.1.3 has configured.
     "dead-letters-without-copies",  # A test of the command line provokes it, in tools/tests/cli/principals.rs.
+    "timestamps-refused",  # A test of the command line provokes it, in tools/tests/cli/time_ranges.rs.
 }
 
 MODULES = [archive, brokers, certificates, copies, disks, mirrors, network]

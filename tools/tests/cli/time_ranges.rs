@@ -459,6 +459,9 @@ fn timestamps_beyond_the_limits_are_refused() {
     assert!(produce(hour_ms / 2).status.success() && produce(-10_000 * hour_ms).status.success());
     let refusal = text(&produce(2 * hour_ms).stderr);
     assert!(refusal.contains("message.timestamp.after.max.ms"), "{refusal}");
+    assert!(refusal.contains("no other broker confirms that clock"), "{refusal}");
+    let status = dev.home.stdout(&words("cluster status --json"));
+    assert!(status.contains("timestamps-refused"), "{status}");
 
     dev.home.stdout(&words(
         "topic alter t -c message.timestamp.after.max.ms=10800000 -c message.timestamp.before.max.ms=3600000",

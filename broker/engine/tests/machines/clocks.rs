@@ -1,13 +1,15 @@
 //! Detection of wrong wall clocks, and when a broker may trust its own for retention.
 
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use quire_engine::controller::brokers::clocks::{ClockStatus, Clocks};
 use quire_engine::controller::{Image, Request};
 use quire_engine::wall_clock::WallClock;
+use quire_protocol::topic_config::{TIMESTAMP_AFTER_MAX, TIMESTAMP_BEFORE_MAX, timestamp_limits};
 use quire_protocol::{BrokerId, Timestamp, limits};
 
-use crate::fixtures::{TestController, registration, time_ms};
+use crate::fixtures::{TestController, registration, settings_map, time_ms};
 
 const SESSION_TIMEOUT: Duration = Duration::from_secs(1);
 const CLOCK_OFFSET_MAX: Duration = Duration::from_secs(30);
@@ -244,4 +246,92 @@ fn a_new_controller_reports_a_clock_that_is_behind_as_soon_as_it_has_the_others(
         |id: u32, ahead: i64| clocks.check_skew(time_ms(10), &image, BrokerId(id), Timestamp(NOON + ahead));
     assert_eq!([shows(1, 0), shows(2, 0)], [ClockStatus::Pending; 2]);
     assert_eq!(shows(3, -DAY_MS), ClockStatus::Wrong { ahead_ms: -DAY_MS });
+}
+
+/// Samples a clock that is `ahead_ms` ahead of the right time, and returns the timestamps that limits of a minute accept, as offsets (ms).
+fn accepted_offsets(clock: &mut WallClock, ms: u64, ahead_ms: i64) -> RangeInclusive<i64> {
+    let right = NOON + ms as i64;
+    let wall = Timestamp(right + ahead_ms);
+    clock.detect_jump(time_ms(ms), wall);
+
+    let settings = settings_map(&[(TIMESTAMP_BEFORE_MAX, "60000"), (TIMESTAMP_AFTER_MAX, "60000")]);
+    let limits = timestamp_limits(&settings, clock.possible_offsets(time_ms(ms)).times(time_ms(ms), wall));
+    limits.earliest.0.saturating_sub(right)..=limits.latest.0.saturating_sub(right)
+}
+
+#[test]
+fn a_step_of_a_members_clock_refuses_no_correct_timestamp() {
+    for step_ms in [-DAY_MS, DAY_MS] {
+        let mut clock = WallClock::new(ClockStatus::Pending);
+        accepted_offsets(&mut clock, 0, 0);
+        clock.on_clock_status(time_ms(0), ClockStatus::Right);
+        assert_eq!(accepted_offsets(&mut clock, 100, 0), -60_000..=60_000);
+
+        assert!(accepted_offsets(&mut clock, 200, step_ms).contains(&0));
+        clock.on_clock_status(time_ms(100), ClockStatus::Right);
+        assert!(
+            accepted_offsets(&mut clock, 300, step_ms).contains(&0),
+            "the verdict is about an earlier sample"
+        );
+        for verdict in [ClockStatus::Pending, ClockStatus::Wrong { ahead_ms: step_ms }] {
+            clock.on_clock_status(time_ms(300), verdict);
+            assert!(accepted_offsets(&mut clock, 300, step_ms).contains(&0), "{verdict:?}");
+        }
+
+        accepted_offsets(&mut clock, 400, 0);
+        clock.on_clock_status(time_ms(400), ClockStatus::Right);
+        assert_eq!(accepted_offsets(&mut clock, 500, 0), -60_000..=60_000, "the limits are exact again");
+    }
+}
+
+#[test]
+fn a_member_that_starts_with_a_wrong_clock_refuses_no_correct_timestamp() {
+    for ahead_ms in [-DAY_MS, DAY_MS] {
+        let mut clock = WallClock::new(ClockStatus::Pending);
+        for verdict in [ClockStatus::Pending, ClockStatus::Uncompared, ClockStatus::Wrong { ahead_ms }] {
+            clock.on_clock_status(time_ms(0), verdict);
+            assert!(accepted_offsets(&mut clock, 0, ahead_ms).contains(&0), "{verdict:?}");
+        }
+    }
+}
+
+#[test]
+fn a_standalone_broker_keeps_accepting_both_sides_of_a_step() {
+    for (step_ms, accepted) in [(-DAY_MS, -DAY_MS - 60_000..=60_000), (DAY_MS, -60_000..=DAY_MS + 60_000)] {
+        let mut clock = WallClock::new(ClockStatus::Alone);
+        assert_eq!(accepted_offsets(&mut clock, 0, 0), -60_000..=60_000);
+        for ms in [100, 10 * DAY_MS as u64] {
+            clock.on_clock_status(time_ms(ms), ClockStatus::Alone);
+            assert_eq!(accepted_offsets(&mut clock, ms, step_ms), accepted);
+        }
+    }
+}
+
+#[test]
+fn a_standalone_broker_doubts_a_clock_that_is_far_from_its_last_run() {
+    let started = |ahead_ms: i64| {
+        let mut clock = WallClock::new(ClockStatus::Alone);
+        clock.detect_jump(time_ms(0), Timestamp(NOON + ahead_ms));
+        clock.check_against_last_run(time_ms(0), Timestamp(NOON + ahead_ms), Timestamp(NOON - DAY_MS / 2));
+        clock
+    };
+
+    let mut behind = started(-DAY_MS);
+    assert!(accepted_offsets(&mut behind, DAY_MS as u64, -DAY_MS).contains(&0));
+    assert_eq!(*accepted_offsets(&mut behind, DAY_MS as u64, 0).end(), 60_000, "the clock was corrected");
+
+    let mut ahead = started(DAY_MS);
+    assert_eq!(accepted_offsets(&mut ahead, 0, DAY_MS), -DAY_MS / 2 - 60_000..=DAY_MS + 60_000);
+}
+
+#[test]
+fn a_refused_timestamp_is_reported_for_a_while_or_until_the_clock_is_set() {
+    let mut clock = WallClock::new(ClockStatus::Alone);
+    clock.detect_jump(time_ms(0), Timestamp(NOON));
+    clock.on_refused_timestamp(time_ms(0), DAY_MS);
+    assert_eq!(clock.refused_ahead_ms(time_ms(1000)), Some(DAY_MS));
+    assert_eq!(clock.refused_ahead_ms(time_ms(0) + limits::TIMESTAMP_REFUSAL_REPORT_TIME), None);
+
+    clock.detect_jump(time_ms(2000), Timestamp(NOON + DAY_MS));
+    assert_eq!(clock.refused_ahead_ms(time_ms(2000)), None);
 }

@@ -7,7 +7,7 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use quire_engine::controller::image::tokens::TokenIssuer;
 use quire_engine::controller::{Request, Response};
-use quire_host::clock::{Clock, SystemClock};
+use quire_host::clock::Clock;
 use quire_host::metadata_log::{Metadata, ProposeError};
 use quire_protocol::rpc::join::Seed;
 use quire_protocol::{BrokerId, ErrorCode, Timestamp};
@@ -30,6 +30,7 @@ pub(crate) struct MetadataJoinStore {
 
 pub(crate) async fn issue_token(
     metadata: &dyn Metadata,
+    clock: &dyn Clock,
     age: Duration,
     issuer: TokenIssuer,
 ) -> Result<JoinToken, ProposeError> {
@@ -38,7 +39,7 @@ pub(crate) async fn issue_token(
     let what = "the cluster has no authority yet".to_owned();
     let fingerprint = fingerprint.ok_or(ProposeError::Unavailable { what })?;
     let token = JoinToken::generate(fingerprint);
-    let now = SystemClock::new().now().timestamp;
+    let now = clock.now().timestamp;
     let age_ms = i64::try_from(age.as_millis()).unwrap_or(i64::MAX);
     let expires_at = Timestamp(now.0.saturating_add(age_ms));
     metadata.propose(Request::IssueToken { hash: token.hash(), expires_at, issuer: Some(issuer) }).await?;

@@ -11,6 +11,7 @@ use kafka_protocol::messages::{
     SaslHandshakeResponse,
 };
 use quire_engine::controller::image::logins::ScramMechanism;
+use quire_host::clock::Clock;
 use quire_kafka::scram::generate_nonce;
 use quire_protocol::limits;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
@@ -254,7 +255,13 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> SaslExchange<'a, S> {
         let ClientResponse { acts_as, token } = ClientResponse::parse(&message)?;
         let token = match issuer.verify(token, authority::now).await {
             Ok(token) => token,
-            Err(TokenError::Invalid(why)) => return Err(self.challenge_with_error(why).await),
+            // The token may be valid, so the client must retry, as it does after a closed connection.
+            Err(TokenError::OutsideLifetime(why)) if !self.context.clock.now().is_trusted => {
+                return Err(CloseReason::rejected(format!("{why}; this broker's clock may be wrong")).into());
+            }
+            Err(TokenError::OutsideLifetime(why) | TokenError::Invalid(why)) => {
+                return Err(self.challenge_with_error(why).await);
+            }
             Err(TokenError::UnknownKey) => {
                 return Err(self
                     .challenge_with_error("the token is not signed by a key in the broker's oauth.jwks")

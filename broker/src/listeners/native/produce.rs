@@ -197,7 +197,8 @@ impl BatchReceiver<'_> {
                 timestamps: self.appender.partition.timestamp_limits(),
             };
             for batch in self.validator.validate(vec![batch]).await? {
-                let batch = batch.map_err(RequestError::from)?;
+                let batch = batch
+                    .map_err(|error| RequestError::from(self.appender.partition.on_invalid_records(error)))?;
                 tokio::select! {
                     biased;
                     stored = self.appender.store_key_layout(&batch) => stored?,

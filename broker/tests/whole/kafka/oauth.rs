@@ -135,7 +135,10 @@ async fn invalid_token_gets_a_challenge_and_then_the_cause() -> Result<()> {
     let challenge = client.present(&message("billing", Duration::ZERO)?).await?;
     assert_eq!((challenge.error_code, &challenge.auth_bytes[..]), (0, &br#"{"status":"invalid_token"}"#[..]));
     let failure = client.call(2, &authenticate("\x01")).await?;
-    assert_eq!((failure.error_code, failure.error_message.as_deref()), (58, Some("the token has expired")));
+    assert_eq!(
+        (failure.error_code, failure.error_message.as_deref()),
+        (58, Some("the token has expired by the broker's clock"))
+    );
     ensure!(client.is_closed().await);
     Ok(())
 }

@@ -269,6 +269,7 @@ async fn validate_batches<'a>(
                 passed.push((appender, batch));
             }
             Err(error) => {
+                let error = appender.partition.on_invalid_records(error);
                 let mut rejection = Rejection::of_records(error, appender.partition.log_start());
                 rejection.records.truncate(*record_errors_left);
                 *record_errors_left -= rejection.records.len();

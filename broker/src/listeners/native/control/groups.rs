@@ -472,7 +472,7 @@ fn encode_description(
     group: &GroupDescription,
     (departures, rewinds): (Vec<MemberTimeout>, Vec<OffsetRewind>),
 ) -> control::DescribeGroupResponse {
-    let now = quire_host::clock::Clock::now(&quire_host::clock::SystemClock::new()).timestamp;
+    let now = context.clock.now().timestamp;
     let empty_for = group.empty_since.map(|since| now.0.saturating_sub(since.0).max(0) as u64);
     let rebalancing_for = group.rebalancing_for.map(|time| time.as_millis() as u64);
     let positions = group.offsets.iter().filter(|(_, committed)| committed.position().is_some());
