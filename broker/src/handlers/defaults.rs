@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use quire_engine::controller::{Image, Request, TopicDefaults};
 use quire_protocol::CollectBTree;
-use quire_protocol::topic_config::TopicConfig;
+use quire_protocol::topic_config::{SETTINGS, TIMESTAMP_LIMITS, TopicConfig};
 use quire_shard::error::RequestError;
 
 use super::access::{self, Operation, Resource};
@@ -20,8 +20,12 @@ pub(crate) fn topic_defaults(image: &Image) -> BTreeMap<String, String> {
         (TopicDefaults::PARTITIONS, defaults.partitions().unwrap_or(1)),
         (TopicDefaults::REPLICAS, replicas),
     ];
-    let all = config.entries().chain(counts.map(|(name, count)| (name, count.to_string())));
-    all.map(|(name, value)| (name.to_owned(), value)).chain(defaults.archive_settings()).collect_map()
+    let limits = SETTINGS.iter().filter(|setting| TIMESTAMP_LIMITS.contains(&setting.name));
+    let built_in_limits = limits.map(|setting| (setting.name, setting.default_value()));
+
+    let all =
+        config.entries().chain(built_in_limits).chain(counts.map(|(name, count)| (name, count.to_string())));
+    all.map(|(name, value)| (name.to_owned(), value)).chain(defaults.noted_settings()).collect_map()
 }
 
 /// Fails if the caller has no permission, or the controller refuses.

@@ -1,6 +1,7 @@
 //! Translates the effective settings of a source topic into those of its mirror.
 //!
 //! Every setting that has an effect is stored, because the clusters' defaults differ. A default of the source is stored as inherited.
+//! A setting that the source lacks gets the value that behaves as such a source does.
 //! Settings about the source's own brokers, such as replicas, throttles and syncing, are left out.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,7 +10,9 @@ use quire_engine::mirror::SourceLog;
 use quire_engine::mirror::settings::{CLEANUP_POLICY as POLICY, compacts};
 use quire_protocol::CollectBTree;
 use quire_protocol::topic_config::values::Values;
-use quire_protocol::topic_config::{self, KEY_INDEX, Setting, find_noted, kafka};
+use quire_protocol::topic_config::{
+    self, KEY_INDEX, Setting, TIMESTAMP_DIFFERENCE_MAX, TIMESTAMP_LIMITS, find_noted, kafka,
+};
 
 use super::source::SourceTopicSettings;
 
@@ -18,6 +21,15 @@ const LAG_MAX: &str = "max.compaction.lag.ms";
 const UNLIMITED: &str = "-1";
 /// Redpanda's longest time, which means no limit.
 const FOREVER_MS: i64 = i64::MAX / 1_000_000;
+/// The behaviour of a source that lacks these settings. For example, Kafka has [`LAG_MAX`] only from 2.3 on.
+const WITHOUT_SETTING: [(&str, &str); 6] = [
+    ("delete.retention.ms", "9223372036854775807"),
+    (LAG_MAX, UNLIMITED),
+    ("message.timestamp.type", "CreateTime"),
+    ("min.compaction.lag.ms", "0"),
+    ("retention.bytes", UNLIMITED),
+    ("unclean.leader.election.enable", "false"),
+];
 /// The most characters of a source's value that a note repeats.
 const SHOWN_CHARS_MAX: usize = 64;
 
@@ -37,6 +49,13 @@ pub fn copy_settings(source: &BTreeMap<String, String>) -> CopiedSettings {
         copied.add(name, value.trim());
     }
     copied.set("sync", "always");
+    for name in TIMESTAMP_LIMITS {
+        copied.set(name, &effective_timestamp_limit(source, name).to_string());
+    }
+    for (name, value) in WITHOUT_SETTING {
+        copied.settings.entry(name.to_owned()).or_insert_with(|| value.to_owned());
+    }
+
     let keeps_everything = source.get(POLICY).is_some_and(|policy| matches!(policy.trim(), "" | "none"));
     // A default must not delete records that the source keeps.
     if keeps_everything || !copied.settings.contains_key(POLICY) {
@@ -58,6 +77,17 @@ pub fn copy_settings(source: &BTreeMap<String, String>) -> CopiedSettings {
         copied.note(LAG_MAX, &max.to_string(), &format!("becomes {min}, the value of min.compaction.lag.ms"));
     }
     copied
+}
+
+/// Returns the limit on timestamps that the source enforces in one direction (ms).
+///
+/// Kafka up to 3.5 has one limit for both directions. From 3.6 to 3.9, that limit applies to a direction whose own is unlimited.
+fn effective_timestamp_limit(source: &BTreeMap<String, String>, name: &str) -> i64 {
+    let limit =
+        |name: &str| source.get(name)?.trim().parse::<i64>().ok().filter(|ms| (0..FOREVER_MS).contains(ms));
+    // Only Quire has `sync`. It describes Kafka 3's limit, and does not enforce it.
+    let common = if source.contains_key("sync") { None } else { limit(TIMESTAMP_DIFFERENCE_MAX) };
+    limit(name).or(common).unwrap_or(i64::MAX)
 }
 
 /// Concludes from a topic's effective settings how the source keeps its logs.
@@ -141,9 +171,6 @@ fn lost_behaviour(name: &str, value: &str) -> Option<&'static str> {
             (value.parse().is_ok_and(|min: u32| min > 2), "the topic gets this cluster's default")
         }
         "compression.type" => (is_changed, "Quire stores new batches as their producers compressed them"),
-        "message.timestamp.difference.max.ms" => {
-            (is_changed, "as in Kafka 4, only the limits before and after apply")
-        }
         "max.decompressed.message.bytes" => (is_changed, "Quire has one limit for all topics"),
         "message.format.version" => (
             ["0.8", "0.9", "0.10"].iter().any(|old| value.starts_with(old)),
@@ -169,7 +196,7 @@ fn lost_behaviour(name: &str, value: &str) -> Option<&'static str> {
 #[cfg(test)]
 mod tests {
     use quire_protocol::rng::SplitMix64;
-    use quire_protocol::topic_config::{TopicConfig, parsed_settings};
+    use quire_protocol::topic_config::{SETTINGS, TopicConfig, parsed_settings};
 
     use super::*;
 
@@ -183,7 +210,12 @@ mod tests {
     fn assert_copied(source: &str, settings: &str, notes: &[&str]) {
         let base = "cleanup.policy=delete retention.ms=86400000";
         let copied = copy_settings(&parse(&format!("{base} {source}")));
-        assert_eq!(copied.settings, parse(&format!("{base} sync=always {settings}")));
+        let absent = format!(
+            "delete.retention.ms={0} max.compaction.lag.ms=-1 message.timestamp.after.max.ms={0} message.timestamp.before.max.ms={0} \
+             message.timestamp.type=CreateTime min.compaction.lag.ms=0 retention.bytes=-1 unclean.leader.election.enable=false",
+            i64::MAX
+        );
+        assert_eq!(copied.settings, parse(&format!("{base} {absent} sync=always {settings}")));
         assert_eq!(copied.notes, notes);
     }
 
@@ -193,7 +225,7 @@ mod tests {
             "cleanup.policy=delete,compact compression.type=producer max.compaction.lag.ms=9223372036854775807 \
              max.message.bytes=1048588 message.format.version=2.1-IV2 message.timestamp.after.max.ms=3600000 \
              min.insync.replicas=2 leader.replication.throttled.replicas=0:1 remote.storage.enable=false",
-            "cleanup.policy=compact,delete max.compaction.lag.ms=-1 max.message.bytes=1048588",
+            "cleanup.policy=compact,delete max.compaction.lag.ms=-1 max.message.bytes=1048588 message.timestamp.after.max.ms=3600000",
             &[],
         );
         assert_copied(
@@ -207,9 +239,32 @@ mod tests {
     #[test]
     fn a_source_that_accepts_any_timestamp_gives_a_mirror_that_does() {
         for unlimited in [FOREVER_MS, i64::MAX] {
-            let setting = format!("message.timestamp.after.max.ms={unlimited}");
-            assert_copied(&setting, &setting, &[]);
+            for name in [TIMESTAMP_LIMITS[0], TIMESTAMP_DIFFERENCE_MAX] {
+                assert_copied(&format!("{name}={unlimited}"), "", &[]);
+            }
         }
+    }
+
+    #[test]
+    fn the_common_limit_of_kafka_3_applies_where_the_source_enforces_it() {
+        let [after, before] = TIMESTAMP_LIMITS;
+        let common = format!("{TIMESTAMP_DIFFERENCE_MAX}=5000");
+        assert_copied(&common, &format!("{common} {after}=5000 {before}=5000"), &[]);
+
+        let both = format!("{common} {after}=7 {before}={}", i64::MAX);
+        assert_copied(&both, &format!("{common} {after}=7 {before}=5000"), &[]);
+        assert_copied(&format!("{both} sync=always"), &both, &[]);
+    }
+
+    /// A new setting with a cluster's default needs a decision: its value for a source that lacks it, or a place in this list.
+    #[test]
+    fn a_default_of_this_cluster_changes_no_behaviour_of_a_mirror() {
+        let copied = copy_settings(&BTreeMap::new()).settings;
+        let with_default = SETTINGS.iter().filter(|key| key.is_mirrored && key.kafka_default_name.is_some());
+        let left = with_default.map(|key| key.name).filter(|name| !copied.contains_key(*name));
+        // Every source has a largest batch, which cannot be guessed. The others only decide when a broker does its maintenance.
+        let expected = ["max.message.bytes", "min.cleanable.dirty.ratio", "segment.bytes", "segment.ms"];
+        assert_eq!(Vec::from_iter(left), expected);
     }
 
     #[test]
@@ -257,10 +312,12 @@ mod tests {
                 values.get(rng.below(16) as usize).map(|value| (key.name.to_owned(), (*value).to_owned()))
             });
             let copied = copy_settings(&source.collect());
-            assert_eq!(
-                TopicConfig::with_overrides(&copied.settings).and_then(|config| config.check()),
-                Ok(())
-            );
+            let mut parsed = copied.settings.clone();
+            for name in TIMESTAMP_LIMITS {
+                let limit = parsed.remove(name).expect("every mirror has both limits");
+                assert!(find_noted(name).is_some_and(|key| key.read(&limit).is_ok()), "seed {seed}");
+            }
+            assert_eq!(TopicConfig::with_overrides(&parsed).and_then(|config| config.check()), Ok(()));
             assert!(!copied.notes.concat().contains(char::is_control), "seed {seed}");
             let again = copy_settings(&copied.settings);
             assert_eq!(again, CopiedSettings { notes: Vec::new(), ..copied }, "seed {seed}");

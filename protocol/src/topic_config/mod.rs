@@ -36,6 +36,10 @@ pub const KEY_PARTITIONER: &str = "key.partitioner";
 pub const TIMESTAMP_AFTER_MAX: &str = "message.timestamp.after.max.ms";
 /// The setting that limits how far a record's timestamp may be behind the broker's clock.
 pub const TIMESTAMP_BEFORE_MAX: &str = "message.timestamp.before.max.ms";
+/// Both limits on timestamps. They are stored among a topic's notes, and a cluster can have defaults for them.
+pub const TIMESTAMP_LIMITS: [&str; 2] = [TIMESTAMP_AFTER_MAX, TIMESTAMP_BEFORE_MAX];
+/// Kafka 3's limit for both directions. It has no effect here, but a mirror derives the two limits from it.
+pub const TIMESTAMP_DIFFERENCE_MAX: &str = "message.timestamp.difference.max.ms";
 /// The default of [`TIMESTAMP_AFTER_MAX`], as in Kafka 4.
 const TIMESTAMP_AFTER_MS_DEFAULT: i64 = 3_600_000;
 /// The replicas whose broker's leader throttle applies while they lead.
@@ -285,7 +289,7 @@ fn unknown_key_error(name: &str, value: &str) -> TopicConfigError {
     let name: String = name.chars().take(64).collect();
     // Kafka's brokers have some of these settings too, for all topics, with this prefix.
     let normalized = name.strip_prefix("log.").unwrap_or(&name).replace('_', ".");
-    let known = || parsed_settings().map(|setting| setting.name);
+    let known = || parsed_settings().map(|setting| setting.name).chain(TIMESTAMP_LIMITS);
     if let Some((key, count)) = quantity::in_known_unit(&normalized, value, known()) {
         return TopicConfigError::OtherUnit { key: name, instead: format!("{key}={count}") };
     }

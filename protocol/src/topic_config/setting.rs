@@ -208,6 +208,10 @@ impl Setting {
         }
     }
 
+    pub(super) const fn kafka_default(self, name: &'static str) -> Setting {
+        Setting { kafka_default_name: Some(name), ..self }
+    }
+
     pub(super) const fn clamped(self, min: i64, max: i64) -> Setting {
         Setting { clamp: Some((min, max)), ..self }
     }

@@ -7,8 +7,8 @@ use super::values::Values;
 use super::{
     CleanupPolicy, DELETION_PROTECTION, DELETION_PROTECTION_DOC, KEY_INDEX, KEY_PARTITIONER, LEADER_ACKS,
     LONG_MAX, MESSAGE_BYTES_MIN, MILLION, MessageTimestampType, SEGMENT_MS_MIN, Sync, THROTTLED_FOLLOWERS,
-    THROTTLED_LEADERS, TIMESTAMP_AFTER_MAX, TIMESTAMP_BEFORE_MAX, archive, parse_flag, parse_in_range,
-    parse_or_unlimited, parse_ratio,
+    THROTTLED_LEADERS, TIMESTAMP_AFTER_MAX, TIMESTAMP_BEFORE_MAX, TIMESTAMP_DIFFERENCE_MAX, archive,
+    parse_flag, parse_in_range, parse_or_unlimited, parse_ratio,
 };
 use crate::{dead_letter, limits};
 
@@ -146,11 +146,13 @@ pub const SETTINGS: &[Setting] = &[
     noted(TIMESTAMP_AFTER_MAX, "3600000", Values::Long(0))
         .effect(Effect::Always)
         .doc("A batch is refused if a record's timestamp is more than this after the broker's clock. It does not apply with \
-              LogAppendTime, or to mirrored and restored records."),
+              LogAppendTime, or to mirrored and restored records.")
+        .kafka_default("log.message.timestamp.after.max.ms"),
     noted(TIMESTAMP_BEFORE_MAX, LONG_MAX_TEXT, Values::Long(0))
         .effect(Effect::Always)
-        .doc("The same for a timestamp before the broker's clock."),
-    noted("message.timestamp.difference.max.ms", LONG_MAX_TEXT, Values::Long(0)).kafka(InKafka::BeforeVersion4),
+        .doc("The same for a timestamp before the broker's clock.")
+        .kafka_default("log.message.timestamp.before.max.ms"),
+    noted(TIMESTAMP_DIFFERENCE_MAX, LONG_MAX_TEXT, Values::Long(0)).kafka(InKafka::BeforeVersion4),
     parsed(
         "message.timestamp.type",
         |c, v| {

@@ -198,6 +198,21 @@ async fn topic_defaults_are_readable_but_not_alterable_for_one_broker() -> Resul
 }
 
 #[tokio::test]
+async fn the_limits_on_timestamps_have_defaults_under_kafkas_names() -> Result<()> {
+    let (_broker, mut client) = start_connected().await?;
+    let keys = ["log.message.timestamp.after.max.ms", "log.message.timestamp.before.max.ms"];
+    for key in keys {
+        assert_eq!(client.call(1, &alter_request((4, ""), 0, key, "5000")).await?.responses[0].error_code, 0);
+    }
+    assert_eq!(client.describe_settings((4, ""), 3).await?, keys.map(|key| format!("{key}=5000")));
+
+    client.call(9, &metadata_request(TOPIC, true)).await?;
+    let inherited = client.describe_settings(TOPIC_RESOURCE, 3).await?;
+    assert_eq!(inherited, ["message.timestamp.after.max.ms=5000", "message.timestamp.before.max.ms=5000"]);
+    Ok(())
+}
+
+#[tokio::test]
 async fn synonyms_list_every_overridden_value_by_precedence() -> Result<()> {
     let (_broker, mut client) = start_connected().await?;
     client.call(9, &metadata_request(TOPIC, true)).await?;

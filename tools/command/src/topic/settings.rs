@@ -7,7 +7,8 @@ use quire_protocol::CollectBTree;
 use quire_protocol::quantity::Unit;
 use quire_protocol::topic_config::kafka::REQUESTED;
 use quire_protocol::topic_config::{
-    self, DELETION_PROTECTION, Effect, KEY_INDEX, TopicConfig, TopicConfigError, archive, in_plain_numbers,
+    self, DELETION_PROTECTION, Effect, KEY_INDEX, TIMESTAMP_LIMITS, TopicConfig, TopicConfigError, archive,
+    in_plain_numbers,
 };
 
 use crate::failure::Failure;
@@ -53,9 +54,9 @@ pub fn setting_note(topic: &TopicDescription, key: &str) -> &'static str {
         None if key.ends_with(REQUESTED) => "the nearest possible value is in effect",
         Some((Effect::Throttle, _)) => "applies while brokers have a throttle rate",
         Some((Effect::None, _)) => "has no effect",
-        // A description does not say where a noted value comes from. Only the archive's settings can be defaults of a cluster.
+        // A description does not say where the other noted values come from. Of those, only the archive's can be defaults of a cluster.
         Some((Effect::Archive, _)) => "set for this topic, or inherited",
-        Some((_, true)) => "set for this topic",
+        Some((_, true)) if !TIMESTAMP_LIMITS.contains(&key) => "set for this topic",
         _ if is_inherited(topic, key) => "inherited",
         _ => "",
     }
@@ -63,9 +64,10 @@ pub fn setting_note(topic: &TopicDescription, key: &str) -> &'static str {
 
 /// Whether the topic got another value than the built-in one, from the defaults of this cluster or of a mirror's source.
 pub fn is_inherited(topic: &TopicDescription, key: &str) -> bool {
-    !topic.overrides.contains_key(key)
-        && value_in(&TopicConfig::default(), key)
-            .is_some_and(|built_in| topic.config.get(key).is_some_and(|value| *value != built_in))
+    let setting =
+        topic_config::find(key).filter(|setting| !setting.is_noted() || TIMESTAMP_LIMITS.contains(&key));
+    let (Some(setting), Some(value)) = (setting, topic.config.get(key)) else { return false };
+    !topic.overrides.contains_key(key) && *value != setting.default_value()
 }
 
 /// Returns the warning for setting `key` to `value`, if that turns on the key index of several partitions.
@@ -133,7 +135,7 @@ pub fn check_value(topic: &TopicDescription, key: &str, value: &str) -> Result<S
 
 /// Returns the value that a reset gives: the cluster's default if it has one, or else the built-in one.
 pub fn value_after_reset(key: &str, cluster_default: Option<String>, replicas: u32) -> Option<String> {
-    if archive::is_setting(key) {
+    if archive::is_setting(key) || TIMESTAMP_LIMITS.contains(&key) {
         return cluster_default;
     }
     let overrides = cluster_default.map(|value| (key.to_owned(), value)).collect_map();

@@ -28,6 +28,8 @@ pub enum Feature {
     LocalStarts,
     /// The retry topics of groups. An older broker would not guard the writes to them.
     RetryTopics,
+    /// A cluster's default for a limit on timestamps. An older controller would refuse every new topic.
+    TimestampDefaults,
 }
 
 impl Level {
@@ -51,7 +53,8 @@ impl Feature {
             | Feature::GroupLosses
             | Feature::KeyLayouts
             | Feature::LocalStarts
-            | Feature::RetryTopics => Level(8),
+            | Feature::RetryTopics
+            | Feature::TimestampDefaults => Level(8),
         }
     }
 }

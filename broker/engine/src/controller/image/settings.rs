@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quire_protocol::CollectBTree;
 use quire_protocol::topic_config::kafka::{self, REQUESTED};
-use quire_protocol::topic_config::{DELETION_PROTECTION, archive};
+use quire_protocol::topic_config::{DELETION_PROTECTION, TIMESTAMP_LIMITS, archive};
 
 use super::Topic;
 
@@ -91,15 +91,15 @@ impl TopicDefaults {
         self.0.get(MIN_ISR_KEY).map(String::as_str).or(built_in)
     }
 
-    /// Returns the defaults for the archive, which are not stored among a topic's overrides.
-    pub fn archive_settings(&self) -> BTreeMap<String, String> {
-        self.0.clone().into_iter().filter(|(key, _)| archive::is_setting(key)).collect_map()
+    /// Returns the defaults that a topic stores among its notes: those for the archive, and the limits on timestamps.
+    pub fn noted_settings(&self) -> BTreeMap<String, String> {
+        self.0.clone().into_iter().filter(|(key, _)| is_noted_default(key)).collect_map()
     }
 
     /// Returns the defaults that are topic settings, with `min.insync.replicas` capped at `replicas`.
     pub(crate) fn topic_settings(&self, replicas: u32) -> BTreeMap<String, String> {
         let mut config = self.0.clone();
-        config.retain(|key, _| !is_count_setting(key) && !archive::is_setting(key));
+        config.retain(|key, _| !is_count_setting(key) && !is_noted_default(key));
         if let Some(min) = config.get_mut(MIN_ISR_KEY)
             && min.parse().is_ok_and(|min: u32| min > replicas)
         {
@@ -139,6 +139,11 @@ impl Topic {
 
 pub(crate) fn requested_value_key(name: &str) -> String {
     format!("{name}{REQUESTED}")
+}
+
+/// Whether this is a noted setting for which a cluster can have a default.
+pub(crate) fn is_noted_default(name: &str) -> bool {
+    archive::is_setting(name) || TIMESTAMP_LIMITS.contains(&name)
 }
 
 pub(crate) fn is_count_setting(name: &str) -> bool {

@@ -60,7 +60,11 @@ pub(super) fn follow(
         // A value that only becomes a default, or stops being one, must not replace an operator's own.
         let has_new_source = stored.inherited.contains(name) != inherited.contains(name)
             && topic.overrides.get(name).or(topic.notes.inert.get(name)) == Some(value);
-        (stored.settings.get(name) != Some(value) || has_new_source) && name != KEY_INDEX
+        // Neither must a default that an earlier release did not copy. A returning topic has no stored settings, and takes every value.
+        let is_newly_copied =
+            !stored.settings.is_empty() && !stored.settings.contains_key(name) && inherited.contains(name);
+        let is_kept = name == KEY_INDEX || is_newly_copied && topic.has_own_value(name);
+        (stored.settings.get(name) != Some(value) || has_new_source) && !is_kept
     });
     if topic.config.cleanup.compacts() && !compacts(&settings) {
         // The mirror may have removed records that the source now keeps. Its leaders see the stored policy, and halt.
@@ -70,7 +74,7 @@ pub(super) fn follow(
     if let Some(origins) = changed.get_mut(ORIGINS_SETTING) {
         *origins = Vec::from_iter(items(origins).chain(topic.letter_origins()).collect_set()).join(",");
     }
-    // A noted setting is copied only while it differs from its default.
+    // Most noted settings are copied only while they differ from their defaults.
     let is_reset =
         |name: &str| !settings.contains_key(name) && find_noted(name).is_some() && name != ORIGINS_SETTING;
     let reset = stored.settings.keys().filter(|name| is_reset(name));

@@ -44,7 +44,14 @@ pub(crate) fn decide(image: &Image, random: &mut dyn Random, given: Vec<Record>)
     let mut records = archive::enable(image);
     let mut after = image.with_records(&records);
     for record in given {
-        if let Some(record) = adapt(image, &after, random, record)? {
+        let Some(record) = adapt(image, &after, random, record)? else { continue };
+        let raise = match &record {
+            Record::TopicDefaultsChanged { defaults, .. } => {
+                topics::settings::raise_level_for(&after, defaults)?
+            }
+            _ => Vec::new(),
+        };
+        for record in raise.into_iter().chain([record]) {
             after.apply(&record).map_err(refusal)?;
             records.push(record);
         }

@@ -4,16 +4,17 @@ use std::collections::BTreeMap;
 
 use quire_protocol::topic_config::kafka::{self, REQUESTED};
 use quire_protocol::topic_config::{
-    self, Effect, KEY_INDEX, TopicConfig, TopicConfigError, archive, find_noted,
+    self, Effect, KEY_INDEX, TIMESTAMP_LIMITS, TopicConfig, TopicConfigError, find_noted,
 };
 use quire_protocol::{CollectBTree, is_internal_topic, limits};
 
-use crate::controller::Refusal;
 use crate::controller::image::records::Record;
 use crate::controller::image::settings::{
-    ConfigNotes, MIN_ISR_KEY, RETENTION_KEYS, TopicDefaults, UNLIMITED, is_count_setting, requested_value_key,
+    ConfigNotes, MIN_ISR_KEY, RETENTION_KEYS, TopicDefaults, UNLIMITED, is_count_setting, is_noted_default,
+    requested_value_key,
 };
 use crate::controller::image::{Image, Topic};
+use crate::controller::{Feature, Refusal, features};
 
 /// The most overrides that a topic may have; more than there are keys.
 const OVERRIDES_MAX: usize = 64;
@@ -32,7 +33,7 @@ pub(crate) struct SettingsBuilder {
 impl SettingsBuilder {
     pub(crate) fn of_new_topic(image: &Image, name: &str, replicas: u32) -> SettingsBuilder {
         let config = defaults_for(image, name).of_new_topic(replicas);
-        let inert = defaults_for(image, name).archive_settings();
+        let inert = defaults_for(image, name).noted_settings();
         let notes = ConfigNotes {
             inherited: config.keys().chain(inert.keys()).cloned().collect_set(),
             inert,
@@ -215,15 +216,17 @@ pub(crate) fn change_defaults(
 ) -> Result<Vec<Record>, Refusal> {
     let mut defaults = image.topic_defaults().clone();
     for name in unset {
-        if !is_count_setting(name) && !archive::is_setting(name) {
+        if !is_count_setting(name) && !is_noted_default(name) {
             check_setting_name(name)?;
         }
         defaults.0.remove(name);
     }
     defaults.0.extend(topic_config::in_plain_numbers(set));
-    for key in topic_config::SETTINGS.iter().filter(|key| key.effect == Effect::Archive) {
+    for key in topic_config::SETTINGS.iter().filter(|key| is_noted_default(key.name)) {
         let Some(value) = defaults.0.get_mut(key.name) else { continue };
-        image.archive().ok_or(Refusal::ArchiveDefault { key: key.name })?;
+        if key.effect == Effect::Archive && image.archive().is_none() {
+            return Err(Refusal::ArchiveDefault { key: key.name });
+        }
         *value = key.read(value)?;
     }
     for (key, max) in [
@@ -244,7 +247,18 @@ pub(crate) fn change_defaults(
     {
         defaults.0.remove(KEY_INDEX);
     }
-    Ok(Vec::from_iter(defaults_record(image, defaults)))
+
+    let mut records = raise_level_for(image, &defaults)?;
+    records.extend(defaults_record(image, defaults));
+    Ok(records)
+}
+
+/// Returns the records that must precede these defaults.
+pub(super) fn raise_level_for(image: &Image, defaults: &TopicDefaults) -> Result<Vec<Record>, Refusal> {
+    if !TIMESTAMP_LIMITS.iter().any(|name| defaults.0.contains_key(*name)) {
+        return Ok(Vec::new());
+    }
+    features::raise_level(image, Feature::TimestampDefaults.level())
 }
 
 fn parse_topic_config(config: &BTreeMap<String, String>, replicas: u32) -> Result<TopicConfig, Refusal> {

@@ -4,6 +4,7 @@ use prost::Message;
 use quire_engine::controller::image::origin::Origin;
 use quire_engine::controller::image::records::DecodeError;
 use quire_protocol::rpc::metadata::Snapshot;
+use quire_protocol::topic_config::TIMESTAMP_AFTER_MAX;
 
 use super::deleted_topics::soft_delete;
 use super::*;
@@ -114,4 +115,18 @@ fn a_broker_stops_at_a_level_above_its_own() {
     let raised = |level| Record::decode(&Record::LevelRaised { level }.encode());
     assert_eq!(raised(Level::CURRENT), Ok(Record::LevelRaised { level: Level::CURRENT }));
     assert_eq!(raised(NEXT), Err(DecodeError::Level(NEXT)));
+}
+
+#[test]
+fn a_default_for_a_limit_on_timestamps_needs_every_broker_and_raises_the_level() {
+    let set = [(TIMESTAMP_AFTER_MAX.to_owned(), "5".to_owned())].into();
+    let request = Request::ChangeTopicDefaults { set, unset: Vec::new() };
+    let mut cluster = Cluster::with_brokers(3, 1);
+    cluster.restart_with_level(1, Level::FLOOR).expect("a rollback");
+    let refusal = Refusal::OlderBroker { broker: BrokerId(1), level: Level(8) };
+    assert_eq!(cluster.try_request(request.clone()), Err(refusal));
+
+    cluster.restart_with_level(1, Level::CURRENT).expect("an upgrade");
+    cluster.request(request);
+    assert_eq!(cluster.image().level(), Level(8));
 }

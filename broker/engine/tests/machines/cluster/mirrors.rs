@@ -394,6 +394,20 @@ fn the_sources_defaults_are_inherited_values_of_the_mirror() {
 }
 
 #[test]
+fn a_default_that_is_copied_for_the_first_time_replaces_no_own_value() {
+    let [after, before] = quire_protocol::topic_config::TIMESTAMP_LIMITS;
+    let mut cluster = Cluster::with_brokers(1, 1);
+    cluster.forward(&start(|it| it.topic.config = settings("retention.ms=-1")));
+    cluster.set_topic_config(after, "7");
+
+    let id = cluster.mirrored().id;
+    let settings = settings(&format!("retention.ms=-1 {after}=5000 {before}=5000"));
+    let inherited = BTreeSet::from([after, before].map(str::to_owned));
+    cluster.forward(&Request::Mirror(MirrorRequest::FollowSettings { id, settings, inherited }));
+    assert_eq!([after, before].map(|name| &*cluster.mirrored().notes.inert[name]), ["7", "5000"]);
+}
+
+#[test]
 fn outdated_settings_of_the_source_remove_no_origin_of_dead_letters() {
     let mut cluster = Cluster::with_brokers(1, 1);
     cluster.forward(&start(|it| it.topic.config = settings("dead.letter.origins=a")));

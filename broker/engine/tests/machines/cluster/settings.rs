@@ -2,6 +2,7 @@
 
 use quire_engine::controller::image::Topic;
 use quire_protocol::OFFSETS_TOPIC;
+use quire_protocol::topic_config::TIMESTAMP_LIMITS;
 
 use super::*;
 use crate::fixtures::settings_map;
@@ -53,6 +54,25 @@ fn defaults_apply_only_to_new_topics() {
     for wrong in [("partitions", "0"), ("replicas", "many"), ("min.insync.replicas", "3"), ("colour", "red")]
     {
         assert_eq!(cluster.send_encoded(set_defaults(&[wrong])), Err(ErrorCode::InvalidConfig), "{wrong:?}");
+    }
+}
+
+#[test]
+fn the_limits_on_timestamps_have_defaults() {
+    for limit in TIMESTAMP_LIMITS {
+        let (mut cluster, _) = Cluster::with_three_brokers("2");
+        assert_eq!(cluster.send_encoded(set_defaults(&[(limit, "-1")])), Err(ErrorCode::InvalidConfig));
+        cluster.send_encoded(set_defaults(&[(limit, "5000")])).expect("valid");
+        cluster.create_topic(small_topic("plain"));
+        let topic = cluster.topic_named("plain");
+        assert!(topic.notes.inert[limit] == "5000" && !topic.has_own_value(limit));
+        assert_eq!(cluster.alter_config(&[(limit, "7")], &[]), format!("{limit}=7"));
+        assert_eq!(cluster.alter_config(&[], &[limit]), format!("{limit}=5000"));
+
+        cluster
+            .request(Request::ChangeTopicDefaults { set: settings_map(&[]), unset: vec![limit.to_owned()] });
+        cluster.create_topic(small_topic("later"));
+        assert!(!cluster.topic_named("later").notes.inert.contains_key(limit));
     }
 }
 

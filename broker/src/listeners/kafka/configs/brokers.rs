@@ -159,6 +159,12 @@ pub(super) fn topic_default_entries(image: &Image, settings: &Config) -> Vec<Con
     let partitions = defaults.partitions().unwrap_or(settings.kafka.default_partitions);
     let settings = TopicConfig::with_overrides(&defaults.of_new_topic(replicas)).unwrap_or_default();
     let mut entries = entry::effective_entries(&settings, SOURCE_CLUSTER, is_set);
+    for mut entry in SETTINGS.iter().filter_map(entry::noted_default_entry) {
+        if let Some(value) = defaults.0.get(entry.name) {
+            entry.override_value(value.clone(), SOURCE_CLUSTER);
+        }
+        entries.push(entry);
+    }
     for (name, count) in [(TopicDefaults::PARTITIONS, partitions), (TopicDefaults::REPLICAS, replicas)] {
         let source = if is_set(name) { SOURCE_CLUSTER } else { SOURCE_DEFAULT };
         entries.push(new_entry(

@@ -3,7 +3,7 @@
 use quire_engine::controller::TopicDefaults;
 use quire_engine::controller::image::Topic;
 use quire_protocol::topic_config::values::Values;
-use quire_protocol::topic_config::{self, InKafka, Storage, TopicConfig, kafka};
+use quire_protocol::topic_config::{self, InKafka, Setting, Storage, TIMESTAMP_LIMITS, TopicConfig, kafka};
 
 use crate::listeners::kafka::errors::{self, Failure};
 
@@ -86,19 +86,12 @@ pub(in crate::listeners::kafka) fn topic_entries(topic: &Topic) -> Vec<ConfigEnt
         }
     }
     for key in topic_config::SETTINGS {
-        let (Storage::Noted { default }, Some(values)) = (key.storage, key.values) else { continue };
-        let mut entry = ConfigEntry {
-            name: key.name,
-            value: default.to_owned(),
-            source: SOURCE_DEFAULT,
-            kind: ConfigType::of(values),
-            doc: key.doc,
-            overridden: Vec::new(),
-        };
+        let Some(mut entry) = noted_default_entry(key) else { continue };
+        let is_inherited = topic.notes.inherited.contains(key.name);
         match topic.notes.inert.get(key.name) {
-            Some(value) if topic.notes.inherited.contains(key.name) => {
-                entry.override_value(value.clone(), SOURCE_CLUSTER)
-            }
+            // Every mirror stores both limits.
+            Some(value) if is_inherited && *value == entry.value && TIMESTAMP_LIMITS.contains(&key.name) => {}
+            Some(value) if is_inherited => entry.override_value(value.clone(), SOURCE_CLUSTER),
             Some(value) => entry.override_value(kafka::describe(key.name, value), SOURCE_TOPIC),
             // Kafka does not describe these defaults, and tools may send every described setting to a Kafka cluster.
             None if matches!(key.kafka, InKafka::Hidden | InKafka::Absent) => continue,
@@ -108,6 +101,19 @@ pub(in crate::listeners::kafka) fn topic_entries(topic: &Topic) -> Vec<ConfigEnt
     }
     entries.sort_by_key(|entry| entry.name);
     entries
+}
+
+/// Returns the built-in default of a setting that is stored among a topic's notes; `None` for another setting.
+pub(super) fn noted_default_entry(key: &Setting) -> Option<ConfigEntry> {
+    let Storage::Noted { default } = key.storage else { return None };
+    Some(ConfigEntry {
+        name: key.name,
+        value: default.to_owned(),
+        source: SOURCE_DEFAULT,
+        kind: ConfigType::of(key.values?),
+        doc: key.doc,
+        overridden: Vec::new(),
+    })
 }
 
 /// Like [`topic_entries`], but a topic's own value also overrides the cluster's default.

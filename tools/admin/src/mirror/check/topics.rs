@@ -7,6 +7,7 @@ use quire_broker::mirror_source::{
     PROBE_NAME, ResponseError, Source, SourceMetadata, SourceTopic, copy_settings, explain,
 };
 use quire_command::advice;
+use quire_protocol::topic_config::{TIMESTAMP_DIFFERENCE_MAX, TIMESTAMP_LIMITS};
 use quire_protocol::{frame, is_internal_topic, limits};
 
 use super::CheckArgs;
@@ -74,8 +75,12 @@ pub(super) async fn check_settings(
         };
         let (own, settings) = (&settings.own, &settings.values);
         let copied = copy_settings(settings);
-        let inherited =
-            copied.settings.iter().filter(|(name, _)| settings.contains_key(*name) && !own.contains(*name));
+        // A source without the limits on timestamps has defaults for them all the same: its common limit, or none.
+        let is_known = |name: &str| match TIMESTAMP_LIMITS.contains(&name) {
+            true => !own.contains(TIMESTAMP_DIFFERENCE_MAX),
+            false => settings.contains_key(name),
+        };
+        let inherited = copied.settings.iter().filter(|(name, _)| is_known(name) && !own.contains(*name));
         // An empty cleanup policy replaces the retention limits, which are then no defaults.
         if settings
             .get("cleanup.policy")

@@ -27,7 +27,7 @@ use quire_command::connect;
 use quire_command::failure::{Exit, Failure};
 use quire_command::flags::JsonArg;
 use quire_command::output::{self, Palette};
-use quire_protocol::topic_config::find_noted;
+use quire_protocol::topic_config::{TIMESTAMP_LIMITS, find_noted};
 use tokio::task::JoinSet;
 
 use super::sources::ConfigArg;
@@ -201,9 +201,11 @@ fn compare_identity(
 
 /// Compares the settings that a new mirror would copy, and that have an effect.
 fn compare_settings(source: &BTreeMap<String, String>, mirror: &BTreeMap<String, String>) -> Vec<String> {
-    let copied = source.iter().filter(|(name, _)| *name != "sync" && find_noted(name).is_none());
+    let has_effect = |name: &str| find_noted(name).is_none() || TIMESTAMP_LIMITS.contains(&name);
+    let copied = source.iter().filter(|(name, _)| *name != "sync" && has_effect(name));
     let differing = copied.filter_map(|(name, there)| {
-        let here = mirror.get(name).map_or("unknown", String::as_str);
+        let built_in = find_noted(name).map(|setting| setting.default_value());
+        let here = mirror.get(name).or(built_in.as_ref()).map_or("unknown", String::as_str);
         (here != there).then(|| format!("{name}: {there} on the source, {here} here"))
     });
     differing.collect()
