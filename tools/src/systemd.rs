@@ -1,6 +1,7 @@
 //! Reports a broker's state to systemd (`Type=notify`, `WatchdogSec=`). Without systemd, the reports go nowhere.
 
 use std::convert::Infallible;
+use std::io;
 use std::time::Duration;
 
 use quire_broker::{StartPhase, StartProgress};
@@ -67,9 +68,25 @@ async fn notify_unless_stalled(
 
 /// A failure is only logged.
 fn notify(states: &[NotifyState<'_>]) {
-    if let Err(error) = sd_notify::notify(states) {
+    if let Err(error) = send(states) {
         tracing::warn!(%error, "cannot notify the service manager");
     }
+}
+
+/// `sd_notify` treats every address as a path. One that starts with `@` is in Linux's abstract namespace.
+fn send(states: &[NotifyState<'_>]) -> io::Result<()> {
+    #[cfg(target_os = "linux")]
+    if let Some(socket) = std::env::var_os("NOTIFY_SOCKET")
+        && let Some(name) = socket.as_encoded_bytes().strip_prefix(b"@")
+    {
+        use std::os::linux::net::SocketAddrExt;
+        use std::os::unix::net::{SocketAddr, UnixDatagram};
+
+        let message = String::from_iter(states.iter().map(|state| format!("{state}\n")));
+        let address = SocketAddr::from_abstract_name(name)?;
+        return UnixDatagram::unbound()?.send_to_addr(message.as_bytes(), &address).map(drop);
+    }
+    sd_notify::notify(states)
 }
 
 #[cfg(test)]

@@ -42,6 +42,26 @@ fn broker_notifies_systemd_and_drains_on_sigterm() {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
+fn broker_notifies_an_abstract_socket() {
+    use std::os::linux::net::SocketAddrExt;
+
+    let home = Home::new();
+    // The folder's name is unique on this machine.
+    let name = path(home.path());
+    let address = std::os::unix::net::SocketAddr::from_abstract_name(name).expect("a short name");
+    let socket = UnixDatagram::bind_addr(&address).expect("an unused name");
+    socket.set_read_timeout(Some(HANG_TIMEOUT)).expect("a timeout is allowed");
+    let variable = std::path::PathBuf::from(format!("@{name}"));
+    let _broker =
+        home.spawn_with(&["broker", "--config", path(&write_config(&home))], &[("NOTIFY_SOCKET", &variable)]);
+
+    let ready =
+        std::iter::repeat_with(|| receive_notification(&socket)).find(|state| !state.starts_with("STATUS="));
+    assert_eq!(ready.as_deref(), Some("READY=1\nSTATUS=serving"));
+}
+
+#[test]
 fn a_serving_broker_keeps_notifying_the_watchdog_of_systemd() {
     let home = Home::new();
     let socket_path = home.path().join("notify");
