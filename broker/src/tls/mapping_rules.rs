@@ -110,7 +110,8 @@ impl Replacement {
         Ok(Replacement { pattern: compile(&parsed)?, whole, parts, change_case })
     }
 
-    /// Kafka requires a match of the whole subject, and then replaces every match in it. So `(.*)` also replaces the empty end.
+    /// Kafka 4.4 requires a match of the whole subject, and then replaces every match in it. So `(.*)` also replaces the empty end.
+    /// Permissions belong to the resulting name, so this must not change with Kafka's later versions.
     fn apply(&self, subject: &str) -> Option<String> {
         if !self.whole.is_match(&mut self.whole.create_cache(), subject) {
             return None;
@@ -228,6 +229,7 @@ mod tests {
             ("RULE:CN=(.*)/$1\\/x\\$/U", "A/B/X$"),
             ("RULE:CN=(a)\\/(?<last>b)/${last}$12$3$0/", "ba2$3CN=a/b"),
             ("RULE:(.*)/$1@x/", "CN=a/b@x@x"),
+            ("RULE:^(.*)$/$1@x/", "CN=a/b@x"),
             ("RULE:CN=(x)?(.+)/$1$2/", "a/b"),
         ] {
             assert_eq!(map(rule, "CN=a/b").as_deref(), Some(principal), "{rule}");
