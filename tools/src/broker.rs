@@ -197,6 +197,10 @@ pub async fn run(args: &BrokerArgs) -> Result<Exit, Failure> {
                 warnings.push(format!("the broker would start, but could not mirror: {error}"));
             }
         }
+        if let Some(Err(error)) = config.admin_token_file.as_deref().map(quire_base::http::read_bearer_token)
+        {
+            warnings.push(format!("the broker would start, but serve no metrics: {error}"));
+        }
         warnings.extend(quire_broker::check_issuer(config).await.map_err(Failure::usage)?);
         let traces = quire_broker::traces::variables_error();
         warnings.extend(traces.map(|why| format!("the broker would start, but export no traces: {why}")));

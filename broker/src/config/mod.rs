@@ -59,6 +59,9 @@ pub struct Config {
     /// The address for metrics and health checks; `None` disables them.
     #[doc(hidden)]
     pub admin_listen: Option<SocketAddr>,
+    /// The file with the token that the admin server's clients need for metrics and topics.
+    #[doc(hidden)]
+    pub admin_token_file: Option<PathBuf>,
     #[doc(hidden)]
     pub memory: Budgets,
     #[doc(hidden)]

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::archive::Archive;
 use super::budgets::{BATCHES_BYTES_MIN, Budgets};
-use super::external::check_external_tls;
+use super::external::{check_external_tls, parse_file_option};
 use super::kafka::Kafka;
 use super::load::ConfigError;
 use super::mirror::Mirror;
@@ -90,6 +90,7 @@ pub(super) struct Tls {
 pub(super) struct Admin {
     pub(super) enabled: bool,
     pub(super) listen: String,
+    pub(super) token_file: String,
 }
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -161,7 +162,7 @@ impl Default for Network {
 
 impl Default for Admin {
     fn default() -> Admin {
-        Admin { enabled: true, listen: "127.0.0.1:9644".into() }
+        Admin { enabled: true, listen: "127.0.0.1:9644".into(), token_file: String::new() }
     }
 }
 
@@ -207,6 +208,7 @@ impl Config {
             network: self.network.check()?,
             tls: self.tls.check()?,
             admin_listen: self.admin.enabled.then_some(admin_listen),
+            admin_token_file: parse_file_option("admin.token_file", &self.admin.token_file)?,
             memory,
             cluster: self.cluster.check()?,
             kafka: self.kafka.check()?,

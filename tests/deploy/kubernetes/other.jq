@@ -38,6 +38,10 @@ expect("spread"; $broker.spec.topologySpreadConstraints[] | [.topologyKey, .when
 expect("accounts"; kind("ServiceAccount").metadata.name, kind("ClusterRoleBinding").subjects[].name; ["other-quire-apply", "mine"]),
 expect("selectors"; kind("StatefulSet", "PodDisruptionBudget", "PodMonitor", "Deployment").spec.selector.matchLabels | selected;
     ["StatefulSet", "StatefulSet", "StatefulSet", "Deployment"]),
+expect("the token for metrics";
+    ($broker.spec.containers[0].env[] | select(.name == "QUIRE_ADMIN_TOKEN_FILE").value),
+        kind("PodMonitor").spec.podMetricsEndpoints[].authorization.credentials;
+    ["/run/quire/metrics-token", {name: "mine", key: "metrics-token"}]),
 expect("Services"; kind("Service") | [.metadata.name, (.spec.selector | selected)] | select(.[1] != "");
     [["other-quire-console", "Deployment"], ["other-quire", "StatefulSet"], ["other-quire-outside-bootstrap", "StatefulSet"]]),
 expect("load balancers";

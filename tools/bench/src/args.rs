@@ -161,6 +161,9 @@ pub struct LoadArgs {
     /// A running broker's admin address, for its processor time, memory and disk load: http://HOST:9644; repeat it for each
     #[arg(long, value_name = "URL", requires = "running", help_heading = "Broker")]
     pub(super) admin: Vec<AdminUrl>,
+    /// A file with the token for --admin, if the brokers have an admin.token_file
+    #[arg(long, value_name = "FILE", requires = "admin", value_parser = path_parser(), help_heading = "Broker")]
+    pub(super) admin_token_file: Option<PathBuf>,
     /// Keep the data of the benchmark's own brokers in a temporary folder in DIR: the disk to measure
     #[arg(long, value_name = "DIR", conflicts_with = "running", help_heading = "Broker", value_parser = path_parser())]
     pub(super) data: Option<PathBuf>,

@@ -208,8 +208,11 @@ impl Target {
         };
         let cluster =
             Cluster::start(ClusterSetup::new(&binary, folder.path(), brokers)).await.map_err(failed)?;
-        let probe =
-            |node: &Node| BrokerProbe { process: node.pid(), admin: node.admin().to_string().parse().ok() };
+        let probe = |node: &Node| BrokerProbe {
+            process: node.pid(),
+            admin: node.admin().to_string().parse().ok(),
+            token_file: None,
+        };
         let probe = Probe::new(cluster.nodes().iter().map(probe).collect());
         let endpoint = Endpoint::Native(Box::new(cluster.profile().map_err(failed)?.transport(transport)));
         tracing::info!(brokers, data = %folder.path().display(), "cluster started");
@@ -230,7 +233,7 @@ impl Target {
             return Err(Failure::failed("the benchmark's own broker did not start")
                 .hint("see the lines above, or choose another folder with --data DIR"));
         };
-        let probe = BrokerProbe { process: process.id(), admin: ready.admin.parse().ok() };
+        let probe = BrokerProbe { process: process.id(), admin: ready.admin.parse().ok(), token_file: None };
         tracing::info!(process = process.id(), data = %ready.data.display(), "broker started");
         let profile = Profile::new(ready.address)
             .authority_pem(ready.authority)

@@ -289,7 +289,11 @@ impl<'a> Session<'a> {
     async fn run_plan(&mut self, plan: &Plan) -> Result<Report, Failure> {
         let target = match &self.endpoint {
             Some(endpoint) => {
-                let probe = |admin: &AdminUrl| BrokerProbe { process: None, admin: Some(admin.clone()) };
+                let probe = |admin: &AdminUrl| BrokerProbe {
+                    process: None,
+                    admin: Some(admin.clone()),
+                    token_file: self.args.admin_token_file.clone(),
+                };
                 let mut brokers: Vec<_> = self.args.admin.iter().map(probe).collect();
                 brokers.resize_with(brokers.len().max(1), BrokerProbe::default);
                 Target::existing(endpoint.clone(), Probe::new(brokers))

@@ -1,9 +1,10 @@
 //! Reads a broker's resource usage from its metrics endpoint and from the operating system.
 
+use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::time::Duration;
 
-use quire_command::admin::get;
+use quire_command::admin::get_with_token;
 
 use super::process::{self, Usage};
 
@@ -104,17 +105,20 @@ pub struct BrokerProbe {
     pub process: Option<u32>,
     /// The broker's admin server.
     pub admin: Option<AdminUrl>,
+    /// The file with the admin server's token.
+    pub token_file: Option<PathBuf>,
 }
 
 impl BrokerProbe {
     fn sample(&self) -> BrokerSample {
-        let page = self.admin.as_ref().and_then(|admin| match fetch_metrics(admin) {
-            Ok(page) => Some(page),
-            Err(error) => {
-                tracing::warn!(%error, "the broker's metrics cannot be read");
-                None
-            }
-        });
+        let page =
+            self.admin.as_ref().and_then(|admin| match fetch_metrics(admin, self.token_file.as_deref()) {
+                Ok(page) => Some(page),
+                Err(error) => {
+                    tracing::warn!(%error, "the broker's metrics cannot be read");
+                    None
+                }
+            });
         let metric = |name| page.as_deref().and_then(|page| parse_metric(page, name));
         let count = |name| metric(name).map(|value| value as u64);
         let (syncs, batches) = (count("quire_log_syncs_total"), count("quire_produce_batches_total"));
@@ -144,13 +148,18 @@ impl BrokerProbe {
 ///
 /// # Errors
 /// If the request fails or the status is not 200.
-pub fn fetch_metrics(admin: &AdminUrl) -> Result<String, String> {
+pub fn fetch_metrics(admin: &AdminUrl, token_file: Option<&Path>) -> Result<String, String> {
     let AdminUrl(authority) = admin;
     let failed = |error: std::io::Error| format!("http://{authority}/metrics: {error}");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(failed)?;
-    let response = runtime.block_on(get(authority, "/metrics", RESPONSE_TIME_MAX)).map_err(failed)?;
+    let response = runtime
+        .block_on(get_with_token(authority, "/metrics", token_file, RESPONSE_TIME_MAX))
+        .map_err(failed)?;
     match response.status {
         200 => Ok(response.body),
+        401 | 403 => Err(format!(
+            "http://{authority}/metrics needs the broker's admin.token_file in --admin-token-file"
+        )),
         status => Err(format!("http://{authority}/metrics answers with HTTP status {status}")),
     }
 }

@@ -2,9 +2,10 @@
 
 use std::fmt::Display;
 use std::io;
+use std::path::Path;
 use std::time::Duration;
 
-use quire_base::http::{self, Method, Url};
+use quire_base::http::{self, Method, Url, header};
 
 const BODY_BYTES_MAX: usize = 16 * 1024 * 1024;
 
@@ -22,9 +23,28 @@ pub struct Response {
 /// # Errors
 /// If the connection fails or `timeout` passes. The kind is `InvalidData` if the response is not complete HTTP, or too large.
 pub async fn get(admin: impl Display, path: &str, timeout: Duration) -> io::Result<Response> {
+    get_with_token(admin, path, None, timeout).await
+}
+
+/// Like [`get`], and sends the token of the file, if there is one.
+///
+/// # Errors
+/// As [`get`], also if the file cannot be read.
+pub async fn get_with_token(
+    admin: impl Display,
+    path: &str,
+    token_file: Option<&Path>,
+    timeout: Duration,
+) -> io::Result<Response> {
     let url = Url::parse(&format!("http://{admin}{path}")).ok_or(io::ErrorKind::InvalidInput)?;
+    let mut request = url.request(Method::GET, None, timeout).timeout(timeout);
+    if let Some(file) = token_file {
+        request =
+            request.header(header::AUTHORIZATION, http::read_bearer_token(file).map_err(io::Error::other)?);
+    }
+
     let response = async {
-        let response = http::send(url.request(Method::GET, None, timeout).timeout(timeout)).await?;
+        let response = http::send(request).await?;
         let status = response.status().as_u16();
         let body = http::read_body(response, BODY_BYTES_MAX).await?;
         Ok(Response { status, body: String::from_utf8_lossy(&body).into_owned() })

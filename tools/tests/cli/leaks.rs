@@ -62,6 +62,63 @@ fn the_kafka_port_of_dev_admits_other_accounts_only_with_expose() {
     assert!(responds(&Dev::start_in(Home::new(), &["--ephemeral", "--expose"]), 65534));
 }
 
+#[cfg(target_os = "linux")]
+#[test]
+#[ignore = "needs root, to connect as another account"]
+fn the_admin_server_on_loopback_gives_other_accounts_only_its_health() {
+    use std::os::unix::process::CommandExt;
+
+    let dev = Dev::with_topic("plans");
+    let admin = dev.ready["admin"].as_str().expect("an address");
+    let get_as = |user: u32, page: &str| {
+        let socket = admin.trim_start_matches("http://").replace(':', "/");
+        let script =
+            format!(r"exec 3<>/dev/tcp/{socket}; printf 'GET /{page} HTTP/1.0\r\n\r\n' >&3; cat <&3");
+        let output = std::process::Command::new("bash").args(["-c", &script]).uid(user).output();
+        crate::support::text(&output.expect("this test needs root").stdout)
+    };
+    for page in ["topics", "metrics"] {
+        assert!(get_as(0, page).contains("plans"), "{page}");
+        let refusal = get_as(65534, page);
+        assert!(refusal.starts_with("HTTP/1.0 403") && !refusal.contains("plans"), "{refusal}");
+    }
+    for page in ["healthz", "readyz"] {
+        assert!(get_as(65534, page).starts_with("HTTP/1.0 200"), "{page}");
+    }
+}
+
+#[test]
+fn an_admin_server_with_a_token_shows_names_only_for_the_current_token() {
+    let home = Home::new();
+    let file = home.file("token", "first\n");
+    let (_broker, ready) = Dev::spawn_with(&home, &[], &[("QUIRE_ADMIN_TOKEN_FILE", file.as_path())]);
+    home.stdout(&["topic", "create", "plans"]);
+    let admin = ready["admin"].as_str().expect("an address");
+    let expect = |authorization: &str, status: &str| {
+        for page in ["topics", "metrics"] {
+            let response = get(&format!("{admin}/{page}"), authorization);
+            assert!(response.starts_with(&format!("HTTP/1.0 {status}")), "{authorization} {response}");
+            assert_eq!(response.contains("plans"), status == "200", "{authorization} {response}");
+        }
+    };
+
+    expect("Authorization: Bearer first\r\n", "200");
+    for wrong in
+        ["", "Authorization: Bearer \r\n", "Authorization: Bearer firs\r\n", "Authorization: Basic first\r\n"]
+    {
+        expect(wrong, "401");
+    }
+    for page in ["healthz", "readyz"] {
+        assert!(get(&format!("{admin}/{page}"), "").starts_with("HTTP/1.0 200"), "{page}");
+    }
+
+    fs::write(&file, "second").expect("it is writable");
+    expect("Authorization: Bearer first\r\n", "401");
+    expect("Authorization: bearer second\r\n", "200");
+    fs::remove_file(&file).expect("it exists");
+    expect("Authorization: Bearer second\r\n", "500");
+}
+
 #[test]
 fn the_admin_server_on_loopback_refuses_foreign_host_names() {
     let dev = Dev::with_topic("plans");

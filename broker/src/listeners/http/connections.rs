@@ -57,6 +57,10 @@ impl Listener for LimitedListener {
 }
 
 impl EvictableConnection {
+    pub(super) fn local_address(&self) -> io::Result<SocketAddr> {
+        self.stream.local_addr()
+    }
+
     /// Returns the stream, unless the connection was evicted. An eviction wakes the task.
     fn stream_unless_evicted(&mut self, context: &mut Context<'_>) -> io::Result<Pin<&mut TcpStream>> {
         self.evicted.take_if(|evicted| evicted.poll_unpin(context).is_ready());

@@ -1,5 +1,6 @@
 //! The admin server: metrics, health and topics, over HTTP and read-only.
 
+mod admission;
 mod connections;
 mod scrape;
 
@@ -8,8 +9,8 @@ use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use axum::extract::{Request, State};
-use axum::http::{StatusCode, Uri, header};
+use axum::extract::{ConnectInfo, Request, State};
+use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::middleware::map_request;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
@@ -17,7 +18,7 @@ use axum::{Json, Router};
 use quire_base::http::is_own_host;
 use quire_base::tasks::{blocking, spawn};
 use quire_engine::controller::image::Partition;
-use quire_protocol::{CollectBTree, TopicId, TopicPartition};
+use quire_protocol::{CollectBTree, TopicId, TopicPartition, command, sentence};
 use serde::Serialize;
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
@@ -28,6 +29,7 @@ use crate::handlers::describe;
 use crate::metrics::Page;
 use crate::progress::{StartPhase, StartProgress};
 use crate::shutdown::StopSignal;
+use admission::{Ends, Refusal, admit};
 
 /// The running server. It ends when this is dropped.
 pub(crate) struct AdminServer {
@@ -72,7 +74,8 @@ impl AdminListener {
             router = router.layer(map_request(check_host));
         }
         let (end, mut ending) = StopSignal::new();
-        let serving = axum::serve(connections::LimitedListener::new(self.0), router)
+        let service = router.into_make_service_with_connect_info::<Ends>();
+        let serving = axum::serve(connections::LimitedListener::new(self.0), service)
             .with_graceful_shutdown(async move { ending.wait_for_stop().await });
         let served = spawn(async move {
             if let Err(error) = serving.await {
@@ -156,9 +159,16 @@ async fn check_host(request: Request) -> Result<Request, (StatusCode, &'static s
     Ok(request)
 }
 
-async fn metrics(State(admin): State<AdminState>) -> Response {
+async fn metrics(
+    State(admin): State<AdminState>,
+    ConnectInfo(ends): ConnectInfo<Ends>,
+    headers: HeaderMap,
+) -> Result<Response, Refusal> {
     let mut page = match admin.context.get() {
-        Some(context) => scrape::scrape(Arc::clone(context)).await,
+        Some(context) => {
+            admit(&context.settings, ends, &headers).await?;
+            scrape::scrape(Arc::clone(context)).await
+        }
         None => Page::appending_to(String::new()),
     };
     page.add_scalar(
@@ -166,7 +176,7 @@ async fn metrics(State(admin): State<AdminState>) -> Response {
         "1 if /readyz reports that the broker is ready.",
         u8::from(admin.check_readiness().is_ok()),
     );
-    ([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], page.finish()).into_response()
+    Ok(([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], page.finish()).into_response())
 }
 
 /// Handles the liveness probe, which fails only if a restart of the broker would help.
@@ -175,19 +185,37 @@ async fn healthz(State(admin): State<AdminState>) -> Result<&'static str, Unavai
 }
 
 /// Whether clients should be sent to this broker. With `?in_sync`, also whether the next broker of a rolling restart may stop.
-async fn readyz(State(admin): State<AdminState>, uri: Uri) -> Result<&'static str, Unavailable> {
+async fn readyz(
+    State(admin): State<AdminState>,
+    ConnectInfo(ends): ConnectInfo<Ends>,
+    headers: HeaderMap,
+    uri: Uri,
+) -> Result<&'static str, Unavailable> {
     admin.check_readiness()?;
     let query = uri.query().unwrap_or_default();
     if !has_in_sync_param(query) {
         return Ok("ready\n");
     }
-    let status = &admin.context()?.features.status;
-    if query.split('&').any(|part| part == "scope=broker") {
-        status.check_own_replicas().await.map_err(Unavailable)?;
-        return Ok("ready, and this broker's replicas are in sync\n");
-    }
-    status.check_safe_to_stop().await.map_err(|why| Unavailable(why.into()))?;
-    Ok("ready and in sync: the next broker may stop\n")
+
+    let context = admin.context()?;
+    let status = &context.features.status;
+    let why: String = if query.split('&').any(|part| part == "scope=broker") {
+        let Err(why) = status.check_own_replicas().await else {
+            return Ok("ready, and this broker's replicas are in sync\n");
+        };
+        why
+    } else {
+        let Err(why) = status.check_safe_to_stop().await else {
+            return Ok("ready and in sync: the next broker may stop\n");
+        };
+        why.into()
+    };
+
+    // The reason can name a partition.
+    Err(Unavailable(match admit(&context.settings, ends, &headers).await {
+        Ok(()) => why,
+        Err(_) => sentence!("not in sync; for the reason: {}", command!("cluster ready")).into(),
+    }))
 }
 
 /// Some HTTP clients cannot send a parameter without a value.
@@ -224,8 +252,13 @@ struct ErrorView {
     message: String,
 }
 
-async fn list_topics(State(admin): State<AdminState>) -> Result<Response, Unavailable> {
+async fn list_topics(
+    State(admin): State<AdminState>,
+    ConnectInfo(ends): ConnectInfo<Ends>,
+    headers: HeaderMap,
+) -> axum::response::Result<Response> {
     let context = Arc::clone(admin.context()?);
+    admit(&context.settings, ends, &headers).await?;
     Ok(blocking(move || Json(topic_views(&context)).into_response()).await)
 }
 

@@ -33,6 +33,7 @@ resources:
   limits: {memory: 2Gi}
 
 # A Secret whose key "secret" has at least 32 random characters. It admits brokers to the cluster, so its readers are administrators.
+# Its key "metrics-token" has other random characters, which Prometheus sends as a bearer token. Without that key, no client gets metrics.
 # Empty: the chart generates one. Name your own if a tool applies the output of 'helm template', which generates a new one each time.
 existingSecret: ""
 

@@ -26,6 +26,7 @@
   "QUIRE_NETWORK_PEER_LISTEN" (printf "%s:9441" $any)
   "QUIRE_ADMIN_ENABLED" "true"
   "QUIRE_ADMIN_LISTEN" (printf "%s:9644" $any)
+  "QUIRE_ADMIN_TOKEN_FILE" "/run/quire/metrics-token"
   "QUIRE_KAFKA_LISTEN" (join "," $listen)
   "QUIRE_KAFKA_ADVERTISE" (join "," $advertise)
   "QUIRE_KAFKA_SECURITY" (join "," $security) }}

@@ -11,6 +11,8 @@ spec:
   podMetricsEndpoints:
     - port: admin
       path: /metrics
+      authorization:
+        credentials: {name: {{ .Values.existingSecret | default $name | quote }}, key: metrics-token}
       # The rules need one job for each cluster. A pod's name outlasts its address.
       relabelings:
         - {action: replace, targetLabel: job, replacement: "{{ .Release.Namespace }}/{{ $name }}"}

@@ -6,4 +6,5 @@ kind: Secret
 metadata: {{- include "quire.metadata" (list . $name dict) | nindent 2 }}
 data:
   secret: {{ dig "data" "secret" (randAlphaNum 48 | b64enc) $stored | quote }}
+  metrics-token: {{ dig "data" "metrics-token" (randAlphaNum 48 | b64enc) $stored | quote }}
 {{- end }}
