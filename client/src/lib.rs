@@ -173,7 +173,7 @@ mod warning_limit;
 /// Descriptions of principals, join tokens, and previews of changes to users and permissions.
 pub mod access {
     pub use crate::admin::principals::{
-        AccessChanges, AccessPreview, JoinToken, OpenConnections, Principal, UserAction,
+        AccessChanges, AccessPreview, JoinToken, OpenConnections, Principal, RemainingGrant, UserAction,
     };
 }
 

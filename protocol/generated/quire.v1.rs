@@ -2776,8 +2776,32 @@ pub struct PreviewAccessResponse {
     /// Whether the broker has tls.principal_mapping_rules, so that a whole subject can be a principal.
     #[prost(bool, tag = "3")]
     pub has_mapping_rules: bool,
+    /// How many of the last warnings say that added permissions or lifted denials open topics.
+    #[prost(uint32, tag = "4")]
+    pub opening_count: u32,
+    /// Absent from a broker of 0.2.0, which does not look for them.
+    #[prost(message, optional, tag = "5")]
+    pub remaining: ::core::option::Option<RemainingGrants>,
     #[prost(message, optional, tag = "99")]
     pub advice: ::core::option::Option<crate::rpc::advice::Advice>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RemainingGrants {
+    #[prost(message, repeated, tag = "1")]
+    pub grants: ::prost::alloc::vec::Vec<RemainingGrant>,
+}
+/// A grant that still allows something that a removed grant has allowed. The built-in administrator has neither acl nor binding.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RemainingGrant {
+    #[prost(string, tag = "1")]
+    pub sentence: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub acl: ::core::option::Option<Acl>,
+    #[prost(message, optional, tag = "3")]
+    pub binding: ::core::option::Option<AclBinding>,
+    /// Whether a removed entry's access remains for all its names, hosts and operations.
+    #[prost(bool, tag = "4")]
+    pub is_whole: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListJoinTokensRequest {

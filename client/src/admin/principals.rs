@@ -106,10 +106,35 @@ pub enum UserAction {
 pub struct AccessPreview {
     /// The clients that would be cut off, and the records that would be opened as a side effect.
     pub warnings: Vec<String>,
+    /// How many of the last `warnings` say that added permissions or lifted denials open topics.
+    pub opening_count: usize,
     /// Further effects.
     pub notes: Vec<String>,
+    /// The grants that still allow something that the removed grants have allowed. `None` if the broker has not looked for them.
+    pub remaining: Option<Vec<RemainingGrant>>,
     /// Whether the broker has `tls.principal_mapping_rules`, so that a certificate's whole subject can be a principal.
     pub has_mapping_rules: bool,
+}
+
+/// A grant that still allows something that a removed grant has allowed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RemainingGrant {
+    /// Says what the principal can still do, and how to remove the grant.
+    pub sentence: String,
+    /// The grant, if it is a role.
+    pub acl: Option<Acl>,
+    /// The grant, if it is an entry in Kafka's form.
+    pub binding: Option<AclBinding>,
+    /// Whether a removed entry's access remains for all its names, hosts and operations.
+    pub is_whole: bool,
+}
+
+impl AccessPreview {
+    /// Whether a warning is about something other than the topics that permissions open.
+    pub fn warns_of_more_than_openings(&self) -> bool {
+        self.warnings.len() > self.opening_count
+    }
 }
 
 impl Admin {
@@ -175,7 +200,15 @@ impl Admin {
             copies: copies.into_iter().map(|(from, to)| control::PlannedCopy { from, to }).collect(),
         };
         let (answer, _) = ask!(self, "preview access", PreviewAccess, request);
+        let decode = |grant: control::RemainingGrant| RemainingGrant {
+            sentence: advice::received(grant.sentence, answer.advice.as_ref()),
+            acl: grant.acl.and_then(decode_acl),
+            binding: grant.binding.and_then(|entry| entry.try_into().ok()),
+            is_whole: grant.is_whole,
+        };
         Ok(AccessPreview {
+            opening_count: answer.opening_count as usize,
+            remaining: answer.remaining.map(|remaining| remaining.grants.into_iter().map(decode).collect()),
             warnings: advice::all_received(answer.warnings, answer.advice.as_ref()),
             notes: advice::all_received(answer.notes, answer.advice.as_ref()),
             has_mapping_rules: answer.has_mapping_rules,

@@ -33,7 +33,7 @@ fn an_exact_name_opens_one_topic_and_a_denial_wins_and_ends_streams() {
     let denial = &home.json(&words("acl list --json"))[0];
     assert!(denial["permission"] == "deny" && denial["topic_prefix"].is_null(), "{denial}");
     assert!(run("acl list").contains("not read"));
-    assert!(run("acl remove * read --prefix fl --deny").starts_with("lifted: "));
+    assert!(run("acl remove * read --prefix fl --deny --yes").starts_with("lifted: "));
     assert_eq!(run(&format!("consume flights --no-follow {billing}")), "one\n");
 
     assert!(run("user list").contains("read:topic:flights"));
@@ -102,6 +102,73 @@ fn a_viewer_sees_everything_but_records_and_changes_nothing() {
 }
 
 #[test]
+fn a_removal_says_revoked_only_if_no_other_grant_gives_the_access() {
+    let dev = Dev::with_topic("payroll");
+    let home = &dev.home;
+    let run = |line: &str| home.stdout(&words(line));
+    let (exact, prefix) = ("billing consume --topic payroll", "billing consume --prefix pay");
+    for (other, removed, flags, code, advised) in [
+        (prefix, exact, "--yes", 1, prefix),
+        ("* consume", exact, "--yes", 1, "'*' consume --all-topics"),
+        ("billing administer", prefix, "--yes", 1, "billing administer"),
+        (exact, prefix, "", 1, "billing read --topic payroll"),
+        (exact, prefix, "--yes", 0, "billing read --topic payroll"),
+        ("billing consume --host 10.0.0.0/8", exact, "", 1, "billing read --all-topics --host 10.0.0.0/8"),
+    ] {
+        run(&format!("acl add {other} --yes"));
+        run(&format!("acl add {removed}"));
+        let removal = format!("acl remove {removed} {flags}");
+        home.output(&words(&format!("{} --dry-run", removal.trim_end())), code);
+        let (out, error) = home.output(&words(removal.trim_end()), code);
+        assert!(out.starts_with("removed: "), "{removal}: {out}");
+        assert!(
+            error.contains("can still consume") && error.contains(&format!("quire acl remove {advised}")),
+            "{error}"
+        );
+        assert!(run(&format!("acl remove {other} --yes")).starts_with("revoked: "), "{other}");
+    }
+
+    // Neither another operation nor a denied grant keeps the access open.
+    for added in [exact, prefix, "billing produce", "billing consume --topic payroll --deny"] {
+        run(&format!("acl add {added}"));
+    }
+    assert!(run(&format!("acl remove {exact}")).starts_with("revoked: "));
+}
+
+#[test]
+fn a_grant_that_opens_more_than_it_names_needs_consent() {
+    let dev = Dev::with_topic("orders");
+    dev.create_topic("orders-private", "1");
+    let home = &dev.home;
+    home.stdout(&words("acl add denied consume --topic orders"));
+    home.stdout(&words("acl add * consume --topic orders --deny --yes"));
+    for line in [
+        "user create billing --may consume:orders",
+        "acl add reports consume --prefix orders",
+        "acl add * consume --topic orders-private",
+        "acl remove * consume --topic orders --deny",
+    ] {
+        let permissions = home.stdout(&words("acl list"));
+        let refusal = home.expect_failure(&words(line), 1);
+        assert!(
+            refusal.contains("can then read these existing topics") && refusal.contains("--yes"),
+            "{refusal}"
+        );
+        assert_eq!(home.stdout(&words("acl list")), permissions, "{line}");
+    }
+    assert!(home.json(&words("user list --json")).is_empty());
+
+    for line in [
+        "user create billing --may consume:orders --yes",
+        "user create all --may consume:*",
+        "user create operator --may administer",
+        "acl add reports consume --prefix orders-",
+    ] {
+        home.stdout(&words(line));
+    }
+}
+
+#[test]
 fn flags_that_do_not_fit_are_usage_errors() {
     let home = Home::new();
     for (line, message) in [
@@ -143,7 +210,7 @@ fn a_permission_for_a_host_applies_only_there_and_a_denial_outlives_its_user() {
         home.output(&words("acl check billing consume --topic flights"), 1).0.contains("only with --host")
     );
 
-    run("acl add * consume --host 127.0.0.0/8");
+    run("acl add * consume --host 127.0.0.0/8 --yes");
     run(&format!("acl check billing consume --topic flights {billing}"));
     let mut consumer = home.spawn(&words(&format!("consume flights --from beginning --follow {billing}")));
     assert_eq!(consumer.line().trim_end(), "one");
@@ -165,7 +232,7 @@ fn a_permission_for_a_host_applies_only_there_and_a_denial_outlives_its_user() {
     );
     assert_eq!(listed.len(), 2);
     home.output(&words("acl check billing consume --topic flights --host 127.0.0.1"), 1);
-    run("acl remove billing consume --host 127.0.0.1/32 --deny");
+    run("acl remove billing consume --host 127.0.0.1/32 --deny --yes");
     run("acl check billing consume --topic flights --host 127.0.0.1");
 }
 

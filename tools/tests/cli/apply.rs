@@ -71,7 +71,8 @@ fn a_declared_principal_has_exactly_the_grants_of_the_file() {
     let home = &dev.home;
     let file = |may: &str, topic: &str| {
         format!(
-            "users = [{{ name = 'support'{may} }}]
+            "topics = [{{ name = 'payroll' }}]
+            users = [{{ name = 'support'{may} }}]
             permissions = [{{ principal = 'token', operation = 'read', topic = '{topic}' }}]"
         )
     };
@@ -100,6 +101,51 @@ fn a_declared_principal_has_exactly_the_grants_of_the_file() {
     assert_eq!(["orders", "orders-eu"].map(|topic| reads("support", topic)), [true, false]);
     apply(home, "users = [{ name = 'support' }]", "--allow-access-loss", 0);
     assert!(!reads("support", "orders"));
+}
+
+#[test]
+fn a_file_owns_the_grants_of_an_undeclared_principal_only_on_its_own_resources() {
+    let dev = Dev::start();
+    let home = &dev.home;
+    let file = |topic: &str, operation: &str| {
+        format!(
+            "topics = [{{ name = '{topic}' }}]
+            permissions = [
+                {{ principal = 'reports', operation = '{operation}', topic = '{topic}' }},
+                {{ principal = 'for-{topic}', operation = 'describe', topic = 'orders' }},
+            ]"
+        )
+    };
+    let reads =
+        |topic: &str| home.quire(&["acl", "check", "reports", "consume", "--topic", topic]).ok().is_ok();
+    apply(home, &file("orders", "consume"), "", 0);
+    let (_, note) = apply(home, &file("payments", "consume"), "", 0);
+    assert!(note.contains("\"reports\" is not a declared user"), "{note}");
+    assert_eq!(apply(home, &file("orders", "consume"), "", 0).0, "");
+    assert_eq!(["orders", "payments"].map(reads), [true, true]);
+
+    let (_, warnings) = apply(home, &file("orders", "describe"), "", 0);
+    assert!(!warnings.contains("can still"), "{warnings}");
+    assert_eq!(["orders", "payments"].map(reads), [false, true]);
+
+    home.stdout(&words("acl add reports consume --prefix pay"));
+    let (_, warnings) = apply(home, &file("payments", "describe"), "", 0);
+    assert!(warnings.contains("\"reports\" can still consume topic \"payments\""), "{warnings}");
+}
+
+#[test]
+fn a_prefix_that_opens_another_existing_topic_needs_its_own_flag() {
+    let dev = Dev::with_topic("orders-private");
+    let file = "topics = [{ name = 'orders' }]\nusers = [{ name = 'billing', may = 'consume:orders' }]";
+    let (_, refusal) = apply(&dev.home, file, "--allow-access-loss", 1);
+    assert!(
+        refusal.contains("topics: orders-private") && refusal.contains("--allow-wider-access"),
+        "{refusal}"
+    );
+    assert_eq!(names(&dev.home, "topic"), ["orders-private"]);
+
+    apply(&dev.home, file, "--allow-wider-access", 0);
+    assert_eq!(apply(&dev.home, file, "", 0).0, "");
 }
 
 #[test]
@@ -201,9 +247,8 @@ fn pruning_spares_the_caller_tools_topics_and_the_denials_of_others() {
     let after = "topics = [{ name = 't' }]\nusers = []\nquotas = [{ user = 'u', connections = 2 }]
         permissions = [{ principal = 'u', operation = 'write', topic = 't', host = '0::1/128' }]";
     apply(home, before, "", 0);
-    let narrowed = "- permission: u may consume topics that begin with \"t\"\n\
-        - permission: u may read in groups that begin with \"g\"\n\
-        - permission: u may not reset groups that begin with \"g\"\n";
+    // The file no longer declares the user, and does not name its groups.
+    let narrowed = "- permission: u may consume topics that begin with \"t\"\n";
     assert_eq!(apply(home, after, "--allow-data-loss --dry-run", 0).0, narrowed);
     let pipeline = profile_of(home, "pipeline", "administer");
     let flags = format!("--prune topics,settings,users,permissions,quotas --allow-data-loss {pipeline}");

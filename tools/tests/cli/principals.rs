@@ -68,8 +68,8 @@ fn a_change_that_cuts_off_a_running_client_says_so_first() {
     run(&home, "topic create flights-internal");
     let created = run(&home, "user create idle --may consume:flights --dry-run");
     assert!(created.contains("can then read these existing topics: flights-internal"), "{created}");
-    let billing = create_user(&home, "billing", "--may consume:flights");
-    create_user(&home, "idle", "--may consume:flights");
+    let billing = create_user(&home, "billing", "--may consume:flights --yes");
+    create_user(&home, "idle", "--may consume:flights --yes");
     let mut consumer = start_consumer(&home, &billing);
 
     let file = home.file(
@@ -105,11 +105,11 @@ fn a_change_that_cuts_off_a_running_client_says_so_first() {
     let warned = run(&home, "acl add * read --all-groups --deny --dry-run");
     assert!(warned.contains("no longer join the groups that begin with \"bill\""), "{warned}");
     run(&home, "acl add * read --topic flights-internal --deny --yes");
-    let lifted = run(&home, "acl remove * read --topic flights-internal --deny");
+    let lifted = run(&home, "acl remove * read --topic flights-internal --deny --yes");
     assert!(lifted.contains("\"idle\" can then read these existing topics: flights-internal"), "{lifted}");
     run(&home, "acl add idle describe --topic flights --deny");
     assert!(home.output(&words("acl check idle consume --topic flights"), 1).0.contains("describe"));
-    let lifted = run(&home, "acl remove idle describe --topic flights --deny");
+    let lifted = run(&home, "acl remove idle describe --topic flights --deny --yes");
     assert!(lifted.contains("\"idle\" can then read these existing topics: flights"), "{lifted}");
     let warned =
         run(&home, "acl add other alter --cluster --deny") + &run(&home, "acl add other all --cluster");

@@ -59,7 +59,7 @@ fn a_standby_follows_replacements_and_undeletions_but_no_lost_permission() {
     standby.await_output("consume replaced", "new");
     assert_eq!(standby.run("consume hidden"), "old\n");
 
-    primary.run("acl remove anonymous describe --topic hidden --deny");
+    primary.run("acl remove anonymous describe --topic hidden --deny --yes");
     primary.run("topic undelete replaced --set-aside");
     primary.run("produce replaced again");
     standby.await_output("consume replaced", "old\nagain\n");

@@ -96,7 +96,7 @@ fn grant_command(principal: &str, permission: &str, scope: &str, note: &str) -> 
 }
 
 /// Returns the arguments with which `quire acl` adds or removes an entry.
-fn arguments_of(entry: &Entry) -> String {
+pub(in crate::handlers) fn arguments_of(entry: &Entry) -> String {
     let binding = entry.binding();
     let (principal, name) = (shell_quote(&binding.principal), shell_quote(&binding.name));
     let permission = match entry.role() {

@@ -25,7 +25,7 @@ use tokio::sync::watch;
 use super::audit::record_refusal;
 use super::caller::Caller;
 use crate::audit::Protocol;
-pub(super) use advice::explain;
+pub(super) use advice::{arguments_of, explain};
 pub(super) use quire_engine::controller::image::acls::{Requester, Resource};
 pub(super) use quire_protocol::acl::Operation;
 

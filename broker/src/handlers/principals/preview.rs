@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 
 use quire_engine::controller::Image;
-use quire_engine::controller::image::acls::{Acl, AclPreview, Loss};
+use quire_engine::controller::image::acls::{Acl, AclPreview, Entry, Loss, OpenedTopics, RemainingAccess};
 use quire_protocol::acl::{AclBinding, PatternType, ResourceType};
 use quire_protocol::advice::Sentence;
 use quire_protocol::{CollectBTree, ErrorCode, command, is_internal_topic, limits, sentence};
@@ -50,7 +50,18 @@ pub(crate) enum UserAction {
 pub(crate) struct Preview {
     /// The effects that the user should confirm.
     pub(crate) warnings: Vec<Sentence>,
+    /// The topics that the changes open without naming them, which the user should confirm too.
+    pub(crate) openings: Vec<Sentence>,
     pub(crate) notes: Vec<Sentence>,
+    pub(crate) remaining: Vec<RemainingGrant>,
+}
+
+/// A grant that still allows something that a removed grant has allowed.
+pub(crate) struct RemainingGrant {
+    pub(crate) sentence: Sentence,
+    /// `None` for the built-in administrator.
+    pub(crate) entry: Option<Entry>,
+    pub(crate) is_whole: bool,
 }
 
 struct Previewer<'a> {
@@ -87,11 +98,13 @@ pub(crate) async fn preview(caller: &Caller, changes: PlannedChanges) -> Result<
     }
 
     let mut preview = previewer.preview;
-    for sentences in [&mut preview.warnings, &mut preview.notes] {
+    for sentences in [&mut preview.warnings, &mut preview.openings, &mut preview.notes] {
         let more = sentences.len().saturating_sub(SENTENCES_MAX);
         sentences.truncate(SENTENCES_MAX);
         sentences.extend((more > 0).then(|| sentence!("and {more} more such effects")));
     }
+    preview.remaining.sort_by_key(|grant| !grant.is_whole);
+    preview.remaining.truncate(SENTENCES_MAX);
     if !connections.unreported.is_empty() {
         let brokers = list_names(connections.unreported.iter());
         preview.notes.push(sentence!(
@@ -201,7 +214,7 @@ impl Previewer<'_> {
 
     fn check_lock_out(&mut self, name: &str, action: UserAction) {
         let PrincipalState { user, join_tokens, dead_letter_groups } = PrincipalState::of(self.image, name);
-        let Preview { warnings, notes } = &mut self.preview;
+        let Preview { warnings, notes, .. } = &mut self.preview;
         if let Some(rows) = self.connections.get(name) {
             warnings.push(sentence!("{name:?} loses {}", describe_connections(rows)));
         }
@@ -334,10 +347,23 @@ impl Previewer<'_> {
         }
         self.check_dead_letters(&acls, &topics);
 
-        for (principal, opened) in acls.opened_topics(&topics) {
-            let who = describe_principal(principal);
-            let names = list_names(opened.iter());
-            self.preview.notes.push(sentence!("{who} can then read these existing topics: {names}"));
+        let roles = changes.roles.iter().map(|(role, _)| role.principal.as_str());
+        let changed =
+            roles.chain(changes.bindings.iter().map(|(entry, _)| entry.principal.as_str())).collect_set();
+        for principal in changed.difference(&deleted) {
+            let remaining = acls.remaining_access(principal);
+            self.preview
+                .remaining
+                .extend(remaining.iter().map(|access| describe_remaining(principal, access)));
+        }
+
+        let OpenedTopics { evident, unnamed } = acls.opened_topics(&topics);
+        for (opened, sentences) in [(evident, &mut self.preview.notes), (unnamed, &mut self.preview.openings)]
+        {
+            for (principal, names) in opened {
+                let (who, names) = (describe_principal(principal), list_names(names.iter()));
+                sentences.push(sentence!("{who} can then read these existing topics: {names}"));
+            }
         }
         // The role `administer` needs no note, because its name says what it does.
         if changes.bindings.iter().any(|(entry, _)| entry.resource_type == ResourceType::Cluster) {
@@ -429,20 +455,10 @@ fn describe_connections(rows: &[&Connections]) -> String {
 fn describe_losses(losses: &BTreeSet<Loss>) -> String {
     let mut by_verb = BTreeMap::<_, Vec<_>>::new();
     for &Loss { operation, resource_type, name, is_prefix, is_partial } in losses {
-        let kind = resource_type.name();
-        let (resource, shown) = match (resource_type, name, is_prefix) {
-            (ResourceType::Cluster, ..) => (Resource::Cluster, "the cluster".to_owned()),
-            (ResourceType::Group, "", true) => (Resource::Group(name), "every group".to_owned()),
-            (ResourceType::Group, _, true) => {
-                (Resource::Group(name), format!("the groups that begin with {name:?}"))
-            }
-            (ResourceType::Group, ..) => (Resource::Group(name), format!("group {name:?}")),
-            (_, _, true) => (Resource::Topic(name), format!("{kind} \"{}*\"", name.escape_debug())),
-            _ => (Resource::Topic(name), format!("{kind} {name:?}")),
-        };
+        let shown = describe_resources(resource_type, name, is_prefix);
         let shown =
             if is_partial { format!("{shown} (except where it has a narrower permission)") } else { shown };
-        by_verb.entry(access::verb_of(operation, resource)).or_default().push(shown);
+        by_verb.entry(verb_for(operation, resource_type)).or_default().push(shown);
     }
     let parts =
         by_verb.into_iter().map(|(verb, resources)| format!("{verb} {}", list_names(resources.into_iter())));
@@ -461,6 +477,47 @@ fn describe_losses(losses: &BTreeSet<Loss>) -> String {
         words += "; a consumer that assigns its own partitions can then no longer commit";
     }
     words
+}
+
+fn describe_remaining(principal: &str, remaining: &RemainingAccess) -> RemainingGrant {
+    let &RemainingAccess { grant, operation, resource_type, name, is_prefix, is_whole } = remaining;
+    let (who, verb) = (describe_principal(principal), verb_for(operation, resource_type));
+    let what = describe_resources(resource_type, name, is_prefix);
+    let sentence = match grant {
+        None => sentence!("{who} can still {verb} {what}, because it is the built-in administrator"),
+        Some(entry) => {
+            let granted = entry.binding();
+            let is_prefix = granted.is_wildcard() || granted.pattern_type == PatternType::Prefixed;
+            let name = if granted.is_wildcard() { "" } else { &granted.name };
+            sentence!(
+                "{who} can still {verb} {what}, because {} has a permission on {}; to remove that permission: {}",
+                describe_principal(&granted.principal),
+                describe_resources(granted.resource_type, name, is_prefix),
+                command!("acl remove").flags(&access::arguments_of(entry))
+            )
+        }
+    };
+    RemainingGrant { sentence, entry: grant.cloned(), is_whole }
+}
+
+/// An empty prefix stands for all names.
+fn describe_resources(resource_type: ResourceType, name: &str, is_prefix: bool) -> String {
+    let kind = resource_type.name();
+    match (resource_type, name, is_prefix) {
+        (ResourceType::Cluster, ..) => "the cluster".to_owned(),
+        (_, "", true) => format!("every {kind}"),
+        (_, _, true) => format!("the {kind}s that begin with {name:?}"),
+        _ => format!("{kind} {name:?}"),
+    }
+}
+
+fn verb_for(operation: Operation, resource_type: ResourceType) -> &'static str {
+    let resource = match resource_type {
+        ResourceType::Cluster => Resource::Cluster,
+        ResourceType::Group => Resource::Group(""),
+        _ => Resource::Topic(""),
+    };
+    access::verb_of(operation, resource)
 }
 
 fn list_names(names: impl ExactSizeIterator<Item = impl Display>) -> String {

@@ -136,6 +136,8 @@ apply:
   allowDataLoss: false
   # Needed to take a permission or a password from a client that is connected.
   allowAccessLoss: false
+  # Needed to open existing topics to all clients, or by a prefix such as "orders" that also covers "orders-private".
+  allowWiderAccess: false
   # Only logs the difference.
   dryRun: false
   # How long each step waits for the brokers.

@@ -6,7 +6,7 @@ mod permission;
 pub mod spelling;
 
 use clap::{Args, Subcommand};
-use quire_client::access::AccessChanges;
+use quire_client::access::{AccessChanges, RemainingGrant};
 use quire_client::acl::{AclBinding, PermissionType, ResourceType};
 use quire_client::{Acl, AclOperation, Client};
 use quire_command::CommandFuture;
@@ -15,7 +15,7 @@ use quire_command::cluster::users::{operation_name, permission_rows, permissions
 use quire_command::connect;
 use quire_command::failure::{Exit, Failure};
 use quire_command::flags::JsonArg;
-use quire_command::output::{self, Align, Palette, Table};
+use quire_command::output::{self, Align, Palette, Table, one_line};
 use quire_command::{access_preview, advice};
 use serde::Serialize;
 
@@ -34,7 +34,7 @@ pub enum AclCommand {
     List(ListArgs),
     /// Show why a user is allowed or refused an operation
     Check(CheckArgs),
-    /// Revoke a permission, or lift a denial
+    /// Revoke a permission, or lift a denial; exits with 1 if another permission still gives the access
     Remove(ChangeArgs),
 }
 
@@ -136,8 +136,14 @@ async fn remove(
     let mut changes = AccessChanges::default();
     permission.add_to(&mut changes.removed);
     let is_as_named = takes_only_named_access(client, &args.principal, &changes).await;
-    let preview = PreviewArgs { yes: preview.yes || is_as_named && !question::is_interactive(), ..*preview };
-    if !preview.review(client, changes).await? {
+    let effects = access_preview::print(client, changes, preview.dry_run).await;
+    let remaining = effects.remaining.as_deref().unwrap_or_default();
+    if preview.dry_run && !remaining.is_empty() {
+        output::note("dry run: nothing was changed");
+        return check_remaining(remaining, preview.yes);
+    }
+    let consent = PreviewArgs { yes: preview.yes || is_as_named && !question::is_interactive(), ..*preview };
+    if !consent.decide(&effects)? {
         return Ok(());
     }
 
@@ -154,14 +160,44 @@ async fn remove(
             )
         }
     };
-    print_permission(&permission, if only_denials { "lifted: " } else { "revoked: " }, args.output.json)?;
-    if !args.output.json && !only_denials {
-        output::note(match on_groups {
-            true => "members are refused at their next heartbeat, unless another permission allows it",
-            false => "open streams end now, unless another permission allows them",
+    if only_denials {
+        return print_permission(&permission, "lifted: ", args.output.json);
+    }
+
+    let is_revoked = effects.remaining.as_ref().is_some_and(Vec::is_empty);
+    print_permission(&permission, if is_revoked { "revoked: " } else { "removed: " }, args.output.json)?;
+    if effects.remaining.is_none() {
+        let check = advice!("acl list --principal {}", args.principal);
+        output::note(&format!(
+            "warning: the broker has not checked whether another permission still applies; see: {check}"
+        ));
+    } else if is_revoked && !args.output.json {
+        output::note(if on_groups {
+            "members are refused at their next heartbeat"
+        } else {
+            "open streams end now"
         });
     }
-    Ok(())
+    check_remaining(remaining, preview.yes)
+}
+
+/// Fails if other grants keep the access open. `--yes` accepts narrower grants, because a user may replace a wide grant with those.
+fn check_remaining(remaining: &[RemainingGrant], yes: bool) -> Result<(), Failure> {
+    let mut hints = Vec::from_iter(remaining.iter().map(|grant| one_line(&grant.sentence)));
+    let is_whole = remaining.iter().any(|grant| grant.is_whole);
+    if remaining.is_empty() || yes && !is_whole {
+        hints.iter().for_each(|hint| output::note(&format!("note: {hint}")));
+        return Ok(());
+    }
+
+    let what = match is_whole {
+        true => "another permission gives the same access",
+        false => {
+            hints.push("if the narrower permissions should stay, no further step is needed; in a script, --yes accepts them".to_owned());
+            "another permission gives a part of the same access"
+        }
+    };
+    Err(Failure::Error { exit: Exit::Failed, what: what.to_owned(), hints })
 }
 
 fn print_permission(permission: &Permission, label: &str, json: bool) -> Result<(), Failure> {

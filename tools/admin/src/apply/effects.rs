@@ -1,7 +1,7 @@
 //! Says which running clients a plan would cut off, to whom it would open records, and who needs the records that it deletes.
 
 use quire_client::access::{AccessChanges, UserAction};
-use quire_client::{Client, Error};
+use quire_client::{Client, Error, Permissions};
 use quire_command::failure::Failure;
 use quire_command::needs::{self, Records, Removal};
 use quire_command::topic::{growth, record_loss};
@@ -13,9 +13,20 @@ use super::change::{Change, Request};
 use crate::acl::spelling;
 use crate::user::password;
 
-/// Returns whether a client may lose access. Fails if a new permission names a certificate's subject, which no client of this cluster
-/// can have as its principal.
-pub(super) async fn print(client: &Client, plan: &[Change], args: &ApplyArgs) -> Result<bool, Failure> {
+/// The effects of a plan on access, each of which needs its own flag.
+#[derive(Default)]
+pub(super) struct AccessEffects {
+    pub(super) cuts_off_clients: bool,
+    pub(super) opens_unnamed_topics: bool,
+}
+
+/// Fails if a new permission names a certificate's subject, which no client of this cluster can have as its principal.
+pub(super) async fn print(
+    client: &Client,
+    plan: &[Change],
+    declared: &Permissions,
+    args: &ApplyArgs,
+) -> Result<AccessEffects, Failure> {
     let mut changes = AccessChanges::default();
     for Change { request, name, .. } in plan {
         match request {
@@ -36,7 +47,7 @@ pub(super) async fn print(client: &Client, plan: &[Change], args: &ApplyArgs) ->
         [&changes.added, &changes.removed].iter().map(|list| list.acls.len() + list.bindings.len()).sum();
     let count = permissions + changes.users.len();
     if count == 0 {
-        return Ok(false);
+        return Ok(AccessEffects::default());
     }
     let is_unchecked = count > limits::ACCESS_ITEMS_AT_ONCE;
     if is_unchecked {
@@ -51,7 +62,18 @@ pub(super) async fn print(client: &Client, plan: &[Change], args: &ApplyArgs) ->
             plan.iter().filter(|change| matches!(change.request, Request::AddRole(_) | Request::AddEntry(_)));
         added.try_for_each(|change| spelling::check_plain_name(&change.name))?;
     }
-    Ok(is_unchecked || !preview.warnings.is_empty())
+
+    for grant in preview.remaining.iter().flatten() {
+        let is_declared = grant.acl.as_ref().is_some_and(|acl| declared.acls.contains(acl))
+            || grant.binding.as_ref().is_some_and(|entry| declared.bindings.contains(entry));
+        if !is_declared {
+            output::note(&format!("warning: {}", output::one_line(&grant.sentence)));
+        }
+    }
+    Ok(AccessEffects {
+        cuts_off_clients: is_unchecked || preview.warns_of_more_than_openings(),
+        opens_unnamed_topics: preview.opening_count > 0,
+    })
 }
 
 /// Marks the changes that move the keys of a compacted or indexed topic as losses, and returns their warnings.

@@ -36,6 +36,7 @@ use crate::user::password;
 use change::Change;
 use declaration::{Declaration, SecretSource};
 use document::{Document, Problem};
+use effects::AccessEffects;
 use plan::{Plan, Prune};
 use requests::RunError;
 
@@ -48,7 +49,8 @@ const UNCHANGED: &str = "nothing was changed";
 #[command(after_help = "\
 The whole file is checked before the first change, and a second run changes nothing. The keys are the flags of 'topic create',
 'user create', 'acl add' and 'quota set'. A group has a name and a config, as a topic has.
-A declared user, and every principal that the file grants something, loses the grants that the file lacks.
+A declared user loses the grants that the file lacks. Another principal that the file grants something loses such grants only on the
+resources that the file names.
 
 Examples:
   quire apply cluster.toml --dry-run
@@ -80,6 +82,9 @@ pub struct ApplyArgs {
     /// Allow cutting off connected clients, and creating a user whose name an outside certificate may have
     #[arg(long)]
     allow_access_loss: bool,
+    /// Allow opening existing topics to all clients, by a lifted denial, or by a prefix that looks like one topic's name
+    #[arg(long)]
+    allow_wider_access: bool,
     /// Keep each replaced password valid for this long, up to 90 days [default: it ends at once]
     #[arg(long, value_name = "TIME", value_parser = time::parse_duration)]
     keep_old_password: Option<Duration>,
@@ -152,11 +157,12 @@ impl Run<'_> {
             return Err(RunError { failure: refuse(Exit::Failed, self.document, problems), is_temporary });
         }
         plan.warnings.extend(effects::mark_moved_keys(client, &mut plan.changes).await?);
-        let mut cuts_off_clients = false;
+        let mut access = AccessEffects::default();
         if !self.has_sent_changes {
             plan.warnings.iter().for_each(|warning| output::note(&format!("warning: {warning}")));
+            plan.notes.iter().for_each(|note| output::note(&format!("note: {note}")));
             effects::print_losses(client, &plan.changes).await;
-            cuts_off_clients = effects::print(client, &plan.changes, args).await?;
+            access = effects::print(client, &plan.changes, &declared.permissions, args).await?;
         }
         if args.dry_run {
             plan.changes.iter().for_each(|change| self.report(change));
@@ -164,9 +170,14 @@ impl Run<'_> {
         if !args.allow_data_loss {
             check_no_loss(&plan.changes)?;
         }
-        if cuts_off_clients && !args.allow_access_loss {
+        if access.cuts_off_clients && !args.allow_access_loss {
             let what = "clients may lose access, as the warnings say; to agree, add --allow-access-loss";
             return Err(Failure::failed(what).into());
+        }
+        if access.opens_unnamed_topics && !args.allow_wider_access {
+            let what = "more clients can read existing topics, as the warnings say; to agree, add --allow-wider-access";
+            let hint = "'may' and 'prefix' cover every name that begins with their text; a permission's 'topic' is one exact name";
+            return Err(Failure::failed(what).hint(hint).into());
         }
         if args.dry_run {
             return Ok(());

@@ -1,5 +1,6 @@
 //! Messages that describe a principal, preview changes of access, and list or withdraw join tokens.
 
+use quire_engine::controller::image::acls::Entry;
 use quire_protocol::acl::AclBinding;
 use quire_protocol::advice::Advice;
 use quire_protocol::limits;
@@ -14,7 +15,7 @@ use super::users::encode_user;
 use crate::audit::Protocol;
 use crate::handlers::caller::Caller;
 use crate::handlers::join::{self, ListedToken};
-use crate::handlers::principals::preview::{self, PlannedChanges, Preview, UserAction};
+use crate::handlers::principals::preview::{self, PlannedChanges, Preview, RemainingGrant, UserAction};
 use crate::handlers::principals::{self, PrincipalDescription};
 use crate::tls::authority;
 
@@ -80,11 +81,37 @@ pub(super) async fn preview(caller: &Caller, request: PreviewAccessRequest) -> R
     }
     changes.copies = request.copies.into_iter().map(|copy| (copy.from, copy.to)).collect();
 
-    let Preview { warnings, notes } = preview::preview(caller, changes).await?;
+    let Preview { mut warnings, openings, notes, remaining } = preview::preview(caller, changes).await?;
     let has_mapping_rules = !caller.context.settings.tls.external.principal_mapping_rules.is_empty();
+    let opening_count = openings.len() as u32;
+    warnings.extend(openings);
+
     let mut advice = Advice::default();
     let (warnings, notes) = (advice.add_all(warnings), advice.add_all(notes));
-    Ok(PreviewAccessResponse { warnings, notes, has_mapping_rules, advice: Some(advice) })
+    let grants = remaining.into_iter().map(|grant| encode_remaining(grant, &mut advice)).collect();
+    let remaining = Some(control::RemainingGrants { grants });
+    Ok(PreviewAccessResponse {
+        warnings,
+        notes,
+        has_mapping_rules,
+        opening_count,
+        remaining,
+        advice: Some(advice),
+    })
+}
+
+fn encode_remaining(
+    RemainingGrant { sentence, entry, is_whole }: RemainingGrant,
+    advice: &mut Advice,
+) -> control::RemainingGrant {
+    let role = entry.as_ref().and_then(Entry::acl);
+    let stored = entry.filter(|entry| entry.role().is_none());
+    control::RemainingGrant {
+        sentence: advice.add(sentence),
+        acl: role.as_ref().map(encode_acl),
+        binding: stored.map(|entry| entry.binding().into()),
+        is_whole,
+    }
 }
 
 pub(super) fn list_join_tokens(caller: &Caller) -> Result<ListJoinTokensResponse> {

@@ -100,6 +100,9 @@ spec:
             {{- if $apply.allowAccessLoss }}
             - --allow-access-loss
             {{- end }}
+            {{- if $apply.allowWiderAccess }}
+            - --allow-wider-access
+            {{- end }}
             {{- if $apply.dryRun }}
             - --dry-run
             {{- end }}

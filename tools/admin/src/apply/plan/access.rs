@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use quire_client::Acl;
 use quire_client::acl::{AclBinding, Operation, ResourceType};
+use quire_client::{Acl, AclOperation};
 use quire_command::advice;
 use quire_command::cluster::users::{operation_name, principal_of};
 use quire_protocol::CollectBTree;
@@ -85,19 +85,28 @@ impl Planner<'_> {
         }
     }
 
-    /// Removes the other grants of the declared users, and of the principals that get a grant. Pruning removes those of all principals,
-    /// and also the denials of the `named` ones. Without pruning, those lose only the denial of a removed role `member`.
-    /// Other denials stay, because lifting a denial allows more.
+    /// Removes the other grants of the declared users. Another principal that gets a grant may have grants from several files, so it
+    /// loses only those on the file's topics and groups, and on the resources of its grants in this file.
+    ///
+    /// Pruning removes the other grants of all principals, and also the denials of the `named` ones. Without pruning, those lose only
+    /// the denial of a removed role `member`. Other denials stay, because lifting a denial allows more.
     fn remove_permissions(&mut self, named: &BTreeSet<&str>) {
         let (declared, stored) = (&self.declared.permissions, &self.cluster.permissions);
         let prunes = self.prune.contains(&Prune::Permissions);
         let grants = declared.bindings.iter().filter(|entry| !entry.is_denial());
-        let grantees =
-            grants.map(|entry| &entry.principal).chain(declared.acls.iter().map(|acl| &acl.principal));
-        let grantees = grantees.chain(self.declared.users.keys()).collect_set();
+        let granted = grants.map(|entry| (entry.principal.as_str(), resource_of_entry(entry)));
+        let granted = granted
+            .chain(declared.acls.iter().map(|acl| (acl.principal.as_str(), resource_of_role(acl))))
+            .collect_set();
+        let grantees = granted.iter().map(|(principal, _)| *principal).collect_set();
+        let topics = self.declared.topics.keys().map(|name| (ResourceType::Topic, name.as_str()));
+        let resources = topics
+            .chain(self.declared.groups.keys().map(|name| (ResourceType::Group, name.as_str())))
+            .collect_set();
 
-        let roles = difference(&stored.acls, &declared.acls, role_key)
-            .map(|acl| Change::new(&acl.principal, Request::RemoveRole(acl.clone()), Vec::new()));
+        let roles = difference(&stored.acls, &declared.acls, role_key).map(|acl| {
+            (resource_of_role(acl), Change::new(&acl.principal, Request::RemoveRole(acl.clone()), Vec::new()))
+        });
         let wanted = declared.bindings.iter().map(entry_key).collect_set();
         let extra =
             Vec::from_iter(stored.bindings.iter().filter(|entry| !wanted.contains(&entry_key(entry))));
@@ -105,18 +114,29 @@ impl Planner<'_> {
         let may_lift = |denial: &AclBinding| {
             named.contains(principal_of(denial).as_str()) && (prunes || member_denials.contains(denial))
         };
-        let entries = extra
-            .into_iter()
-            .filter(|entry| !entry.is_denial() || may_lift(entry))
-            .map(|entry| Change::new(&principal_of(entry), Request::RemoveEntry(entry.clone()), Vec::new()));
+        let entries = extra.into_iter().filter(|entry| !entry.is_denial() || may_lift(entry)).map(|entry| {
+            (
+                resource_of_entry(entry),
+                Change::new(&principal_of(entry), Request::RemoveEntry(entry.clone()), Vec::new()),
+            )
+        });
 
-        for change in roles.chain(entries) {
-            let is_declared = grantees.contains(&change.name);
-            if change.name != self.cluster.principal {
-                if prunes || is_declared {
+        for (resource, change) in roles.chain(entries) {
+            let name = change.name.as_str();
+            let is_grantee = grantees.contains(name);
+            let is_owned = self.declared.users.contains_key(name)
+                || granted.contains(&(name, resource))
+                || is_grantee && resources.contains(&resource);
+            if name != self.cluster.principal {
+                if prunes || is_owned {
                     self.plan.changes.push(change);
+                } else if is_grantee {
+                    self.plan.notes.insert(format!(
+                        "{name:?} is not a declared user, so it keeps its grants on the resources that this file does not name: {}",
+                        advice!("acl list --principal {}", name)
+                    ));
                 }
-            } else if is_declared {
+            } else if is_owned {
                 // Without its permissions, the caller could finish neither this run nor the next.
                 let kept = change.describe();
                 self.plan.warnings.insert(format!("the user that runs the command keeps this {kept}"));
@@ -148,6 +168,20 @@ fn denial_of_member(grant: &AclBinding) -> Option<AclBinding> {
     let mut denial = grant.clone().denied();
     denial.operation = Operation::Alter;
     Some(denial)
+}
+
+/// A prefix counts as the resource with its name, so that a file can replace `prefix = "orders"` with `topic = "orders"`.
+fn resource_of_entry(entry: &AclBinding) -> (ResourceType, &str) {
+    (entry.resource_type, &entry.name)
+}
+
+fn resource_of_role(acl: &Acl) -> (ResourceType, &str) {
+    let name = if acl.prefix.is_empty() { AclBinding::WILDCARD } else { &acl.prefix };
+    match acl.operation {
+        AclOperation::Administer => (ResourceType::Cluster, AclBinding::CLUSTER_NAME),
+        AclOperation::Join => (ResourceType::Group, name),
+        AclOperation::Produce | AclOperation::Consume | AclOperation::Manage => (ResourceType::Topic, name),
+    }
 }
 
 fn role_key(acl: &Acl) -> (&str, &str, &str) {

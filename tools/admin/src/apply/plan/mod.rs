@@ -60,6 +60,7 @@ pub(super) struct Plan {
     /// In the order in which they are made.
     pub(super) changes: Vec<Change>,
     pub(super) warnings: BTreeSet<String>,
+    pub(super) notes: BTreeSet<String>,
     /// Entries that the cluster would refuse.
     pub(super) problems: Vec<Problem>,
     /// Entries that become possible when more brokers have joined.

@@ -87,8 +87,9 @@ async fn copy(client: &Client, source: &Source, acls: &[SourceAcl], args: &AclsA
     let mut changes = AccessChanges::default();
     changes.added.bindings.extend(missing.iter().cloned());
     names.add_to(&mut changes);
+    // The copies open only what the source has opened, because the plan protects this cluster's own topics.
     let cuts_off_clients = changes != AccessChanges::default()
-        && !access_preview::print(client, changes, !args.execute).await.warnings.is_empty();
+        && access_preview::print(client, changes, !args.execute).await.warns_of_more_than_openings();
     let excess = describe_excess_access(client, source, &stored, &missing, &plan).await?;
     excess.iter().for_each(|warning| output::note(&format!("warning: {}", one_line(warning))));
     if args.execute && !args.yes {

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use quire_protocol::CollectBTree;
 use quire_protocol::acl::{AclBinding, Operation, PatternType, ResourceType};
 
-use super::{Acl, Acls, Requester, Resource, lowest_binding};
+use super::{Acl, Acls, Authorization, Requester, Resource, lowest_binding};
 
 /// The operations on an existing topic.
 const TOPIC_OPERATIONS: [Operation; 7] = [
@@ -25,11 +25,11 @@ const TOPIC_OPERATIONS: [Operation; 7] = [
 #[derive(Debug)]
 pub struct AclPreview<'a> {
     before: &'a Acls,
-    after: Acls,
+    pub(super) after: Acls,
     /// The added grants and the removed denials.
     widening: Vec<AclBinding>,
     /// The removed grants and the added denials, by principal.
-    narrowing: BTreeMap<String, Vec<AclBinding>>,
+    pub(super) narrowing: BTreeMap<String, Vec<AclBinding>>,
 }
 
 /// An operation that a client loses, with one existing topic or with the resources of one entry.
@@ -45,6 +45,23 @@ pub struct Loss<'a> {
     pub is_prefix: bool,
     /// Whether another permission still allows the operation for some names with this prefix.
     pub is_partial: bool,
+}
+
+/// The existing topics that each principal can newly read. A grant that names both a user and the topic is left out.
+#[derive(Debug, Default)]
+pub struct OpenedTopics<'a> {
+    /// The topics of a user's grant that plainly covers several: one on all topics, or on a prefix such as `shop.`.
+    pub evident: BTreeMap<&'a str, BTreeSet<&'a str>>,
+    /// The topics that are opened by a prefix that looks like one topic's name, by a grant to all clients, or by a lifted denial.
+    pub unnamed: BTreeMap<&'a str, BTreeSet<&'a str>>,
+}
+
+/// How explicitly a change opens a topic to a principal, the most explicit first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Opening {
+    Named,
+    Evident,
+    Unnamed,
 }
 
 impl Acls {
@@ -101,8 +118,27 @@ impl Acls {
         denials
     }
 
+    /// Like [`Acls::authorize`], for a name or for the names with a prefix that no narrower entry covers.
+    pub(super) fn authorize_pattern(
+        &self,
+        requester: Requester,
+        operation: Operation,
+        resource_type: ResourceType,
+        (name, is_prefix): (&str, bool),
+    ) -> Authorization<'_> {
+        let name = if is_prefix { Cow::Owned(format!("{name}{}", char::MAX)) } else { Cow::Borrowed(name) };
+        let resource = match resource_type {
+            ResourceType::Topic => Resource::Topic(&name),
+            ResourceType::Group => Resource::Group(&name),
+            ResourceType::TransactionalId => Resource::TransactionalId(&name),
+            ResourceType::Cluster => Resource::Cluster,
+            _ => return Authorization::NotGranted,
+        };
+        self.authorize(requester, operation, resource)
+    }
+
     /// The grants that name this principal, including those of roles.
-    fn grants_of<'a>(&'a self, principal: &str) -> impl Iterator<Item = &'a AclBinding> {
+    pub(super) fn grants_of<'a>(&'a self, principal: &str) -> impl Iterator<Item = &'a AclBinding> {
         let entries = self.entries.iter_from(&lowest_binding(principal)).map(|(entry, _)| &**entry);
         entries
             .take_while(move |entry| entry.principal == principal)
@@ -186,24 +222,32 @@ impl<'a> AclPreview<'a> {
         losses
     }
 
-    /// Returns the existing topics that each principal can newly read. A grant that names both a user and the topic is left out.
-    pub fn opened_topics<'b>(&'b self, topics: &BTreeSet<&'b str>) -> BTreeMap<&'b str, BTreeSet<&'b str>> {
-        let mut opened = BTreeMap::<_, BTreeSet<_>>::new();
-        let mut check = |requester: Requester<'b>, name: &'b str| {
+    /// Returns the existing topics that each principal can newly read.
+    pub fn opened_topics<'b>(&'b self, topics: &BTreeSet<&'b str>) -> OpenedTopics<'b> {
+        // If several changes open a topic, the most explicit one counts.
+        let mut openings = BTreeMap::<_, Opening>::new();
+        let mut check = |requester: Requester<'b>, name: &'b str, opening: Opening| {
             // A client describes a topic before it reads.
             let [read, describe] = [Operation::Read, Operation::Describe]
                 .map(|operation| self.is_allowed(requester, operation, Resource::Topic(name)));
             if read.1 && describe.1 && !(read.0 && describe.0) {
-                opened.entry(requester.principal).or_default().insert(name);
+                let known = openings.entry((requester.principal, name)).or_insert(opening);
+                *known = opening.min(*known);
             }
         };
         for entry in self.widening.iter().filter(|entry| is_about_reading_topics(entry)) {
             let requester = Requester { principal: &entry.principal, host: address_in(&entry.host) };
             let is_for_all = entry.principal == AclBinding::WILDCARD;
             if !entry.is_denial() {
-                covered(entry, topics)
-                    .filter(|name| is_for_all || *name != entry.name)
-                    .for_each(|name| check(requester, name));
+                let is_evident = !looks_like_one_topic(entry, topics);
+                for name in covered(entry, topics) {
+                    let opening = match is_for_all {
+                        false if name == entry.name => Opening::Named,
+                        false if is_evident => Opening::Evident,
+                        _ => Opening::Unnamed,
+                    };
+                    check(requester, name, opening);
+                }
                 continue;
             }
 
@@ -218,9 +262,20 @@ impl<'a> AclPreview<'a> {
             for grant in grants.into_iter().filter(|grant| is_about_reading_topics(grant)) {
                 let principal = if is_for_all { &grant.principal } else { &entry.principal };
                 for host in [requester.host, address_in(&grant.host)].into_iter().collect_set() {
-                    covered(grant, &undenied).for_each(|name| check(Requester { principal, host }, name));
+                    covered(grant, &undenied)
+                        .for_each(|name| check(Requester { principal, host }, name, Opening::Unnamed));
                 }
             }
+        }
+
+        let mut opened = OpenedTopics::default();
+        for ((principal, name), opening) in openings {
+            let list = match opening {
+                Opening::Named => continue,
+                Opening::Evident => &mut opened.evident,
+                Opening::Unnamed => &mut opened.unnamed,
+            };
+            list.entry(principal).or_default().insert(name);
         }
         opened
     }
@@ -244,17 +299,11 @@ impl<'a> AclPreview<'a> {
         requester: Requester,
         operation: Operation,
         resource_type: ResourceType,
-        (name, is_prefix): (&str, bool),
+        pattern: (&str, bool),
     ) -> (bool, bool) {
-        let name = if is_prefix { Cow::Owned(format!("{name}{}", char::MAX)) } else { Cow::Borrowed(name) };
-        let resource = match resource_type {
-            ResourceType::Topic => Resource::Topic(&name),
-            ResourceType::Group => Resource::Group(&name),
-            ResourceType::TransactionalId => Resource::TransactionalId(&name),
-            ResourceType::Cluster => Resource::Cluster,
-            _ => return (false, false),
-        };
-        self.is_allowed(requester, operation, resource)
+        [self.before, &self.after]
+            .map(|acls| acls.authorize_pattern(requester, operation, resource_type, pattern).is_allowed())
+            .into()
     }
 
     /// Whether the operation is allowed before the changes, and after them.
@@ -281,8 +330,19 @@ fn covered<'a>(entry: &AclBinding, topics: &BTreeSet<&'a str>) -> impl Iterator<
     rest.copied().take_while(|name| entry.covers(name))
 }
 
+/// Whether the entry's prefix is a topic's name, or whole words of one: `orders` is that for `orders-private`, and `orders-` is not.
+/// The words count because a deployment often grants a permission before it creates the topic.
+fn looks_like_one_topic(entry: &AclBinding, topics: &BTreeSet<&str>) -> bool {
+    let is_separator = |character: char| !character.is_ascii_alphanumeric();
+    let ends_word =
+        |name: &str| name.strip_prefix(&entry.name).is_some_and(|rest| rest.starts_with(is_separator));
+    entry.pattern_type == PatternType::Prefixed
+        && (topics.contains(entry.name.as_str())
+            || !entry.name.ends_with(is_separator) && covered(entry, topics).any(ends_word))
+}
+
 /// Returns the entry's name, and whether that is a prefix. An empty prefix stands for all names.
-fn pattern_of(entry: &AclBinding) -> (&str, bool) {
+pub(super) fn pattern_of(entry: &AclBinding) -> (&str, bool) {
     if entry.is_wildcard() { ("", true) } else { (&entry.name, entry.pattern_type == PatternType::Prefixed) }
 }
 
@@ -302,7 +362,7 @@ pub fn address_in(host: &str) -> Option<IpAddr> {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use quire_protocol::rng::SplitMix64;
 
     use super::*;
@@ -310,7 +370,7 @@ mod tests {
     const FROM: &str = "pay";
     const TO: &str = "pay-aside";
 
-    fn random_entry(random: &mut SplitMix64) -> AclBinding {
+    pub(crate) fn random_entry(random: &mut SplitMix64) -> AclBinding {
         let mut pick = |choices: &[&'static str]| choices[random.below(choices.len() as u64) as usize];
         let principal = pick(&["ann", "bob", "*"]);
         let name = pick(&["*", "p", FROM, "pay-", TO]);
@@ -348,6 +408,28 @@ mod tests {
     }
 
     #[test]
+    fn a_prefix_opens_unnamed_topics_if_it_looks_like_the_name_of_one_topic() {
+        let topics = ["orders", "orders2", "shop.eu"].into_iter().collect_set();
+        for (principal, prefixes, unnamed) in [
+            ("ann", &["orders"][..], &["orders2"][..]),
+            ("ann", &["orders", "orders2"], &[]),
+            ("ann", &["orders", "ord"], &[]),
+            ("ann", &["shop"], &["shop.eu"]),
+            ("ann", &["shop."], &[]),
+            ("*", &["shop."], &["shop.eu"]),
+        ] {
+            let acls = Acls::default();
+            let mut preview = AclPreview::new(&acls);
+            for prefix in prefixes {
+                let grant = AclBinding::new(principal, Operation::Read, ResourceType::Topic, *prefix);
+                preview.set_binding(&grant.prefixed(), true);
+            }
+            let found = Vec::from_iter(preview.opened_topics(&topics).unnamed.into_values().flatten());
+            assert_eq!(found, unnamed, "{principal} {prefixes:?}");
+        }
+    }
+
+    #[test]
     fn a_preview_names_every_client_that_loses_a_group_or_gains_a_topic() {
         let topics = [FROM, TO, "other"].into_iter().collect_set();
         for seed in 0..3000 {
@@ -380,9 +462,14 @@ mod tests {
                         == (false, true);
                     let is_granted_by_name =
                         is_added && entries[0].principal == principal && entries[0].name == *name;
-                    let is_named = [principal, "*"]
-                        .iter()
-                        .any(|who| opened.get(who).is_some_and(|names| names.contains(name)));
+                    let is_named = [
+                        opened.evident.get(principal),
+                        opened.unnamed.get(principal),
+                        opened.unnamed.get("*"),
+                    ]
+                    .iter()
+                    .flatten()
+                    .any(|names| names.contains(name));
                     assert!(
                         !is_gained || is_granted_by_name || is_named,
                         "seed {seed}: {principal} gains {name}"

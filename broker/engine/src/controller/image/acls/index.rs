@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use quire_protocol::acl::{AclBinding, Operation, PatternType, ResourceType, Subnet};
 
-use super::{Authorization, Resource, Role};
+use super::{Acl, Authorization, Resource, Role};
 use crate::shared_map::SharedMap;
 
 /// An entry that can decide a request.
@@ -197,6 +197,13 @@ impl Entry {
     /// The role that the entry is part of; `None` if it is stored as an entry.
     pub fn role(&self) -> Option<Role> {
         self.role
+    }
+
+    /// The granted role that the entry is part of; `None` if it is stored as an entry.
+    pub fn acl(&self) -> Option<Acl> {
+        let is_prefix = self.binding.pattern_type == PatternType::Prefixed;
+        let prefix = if is_prefix { self.binding.name.clone() } else { String::new() };
+        Some(Acl { principal: self.binding.principal.clone(), operation: self.role?, prefix })
     }
 
     /// The entry in Kafka's form.

@@ -9,6 +9,7 @@ mod change;
 mod effects;
 mod filter;
 mod index;
+mod remaining;
 #[cfg(test)]
 mod tests;
 
@@ -20,10 +21,11 @@ use quire_protocol::{AUDIT_TOPIC, is_internal_topic};
 
 use crate::shared_map::SharedMap;
 pub use change::AclChange;
-pub use effects::{AclPreview, Loss, address_in};
+pub use effects::{AclPreview, Loss, OpenedTopics, address_in};
 pub use filter::AclFilter;
 pub use index::Entry;
 use index::{Index, update};
+pub use remaining::RemainingAccess;
 
 /// A role that a principal has on the topics or groups with a prefix.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
