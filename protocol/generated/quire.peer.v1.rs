@@ -975,13 +975,27 @@ pub struct StatusResponse {
 }
 /// From the controller to a leader, before a planned change of leader. For a few seconds, the broker acknowledges records with acks=1 only
 /// once its in-sync replicas have them. It responds when those replicas also have the records that it acknowledged earlier.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct HandoverRequest {
     /// Empty if the change may concern all partitions of the broker.
     #[prost(bytes = "bytes", tag = "1")]
     pub topic_id: ::prost::bytes::Bytes,
     #[prost(uint32, tag = "2")]
     pub partition: u32,
+    /// The partitions that will move. The broker appends no more batches without a producer id to them, and responds only when its
+    /// in-sync replicas have the earlier ones. Release 0.2.0 neither sends nor reads this field.
+    #[prost(message, repeated, tag = "3")]
+    pub leaving: ::prost::alloc::vec::Vec<LeavingPartition>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LeavingPartition {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub topic_id: ::prost::bytes::Bytes,
+    #[prost(uint32, tag = "2")]
+    pub partition: u32,
+    /// The leader epoch that ends.
+    #[prost(uint32, tag = "3")]
+    pub leader_epoch: u32,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct HandoverResponse {

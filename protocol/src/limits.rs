@@ -462,6 +462,8 @@ pub const LEADER_RETURN_INTERVAL: Duration = Duration::from_secs(1);
 pub const HANDOVER_WAIT_MAX: Duration = Duration::from_secs(2);
 /// How long `acks=1` waits for the in-sync replicas once a change of leader is announced. The change must reach the leader in this time.
 pub const HANDOVER_TIME_MAX: Duration = Duration::from_secs(8);
+/// How long a leader that is about to be replaced holds back a batch without a producer id. It is below the request timeouts of clients.
+pub const HANDOVER_HOLD_MAX: Duration = Duration::from_secs(4);
 /// The most events that the metadata keep. A further one replaces the oldest.
 pub const STORED_EVENTS_MAX: usize = 100;
 /// The controller adds replicas to a partition, or adjusts a topic's settings, at most this often.
@@ -711,6 +713,7 @@ const _: () = {
     assert!(RAFT_APPEND_BYTES < RPC_BYTES_MAX && RAFT_SNAPSHOT_PIECE_BYTES < RPC_BYTES_MAX);
     assert!(RAFT_HEARTBEAT_INTERVAL.as_millis() * 3 < RAFT_ELECTION_TIME_MIN.as_millis());
     assert!(RAFT_ELECTION_TIME_MIN.as_millis() < RAFT_ELECTION_TIME_MAX.as_millis());
+    assert!(HANDOVER_WAIT_MAX.as_secs() < HANDOVER_HOLD_MAX.as_secs());
     assert!(SEGMENT_BYTES_MIN <= METADATA_SEGMENT_BYTES);
     // The largest permission, with its principal's type and its framing. A quota entry is smaller.
     let acl_bytes = PRINCIPAL_BYTES_MAX + ACL_NAME_BYTES_MAX + ACL_HOST_BYTES_MAX + 100;

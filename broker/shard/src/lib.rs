@@ -206,11 +206,11 @@ impl Shard {
                     let _ = reply.send(producers.describe(only));
                 }
             }
-            Event::Handover { only, guard } => {
+            Event::Handover { only, leaving, guard } => {
                 for id in only.map_or_else(|| Vec::from_iter(self.slots.keys().copied()), |id| vec![id]) {
                     // Replies that wait now have a deadline.
                     if let Some(Slot::Open { partition, end: None }) = self.slots.get_mut(&id)
-                        && partition.announce_handover(now, &guard)
+                        && partition.announce_handover(now, leaving.get(&id).copied(), &guard)
                     {
                         self.mark_dirty(id);
                     }

@@ -1,7 +1,9 @@
 //! Controlled shutdown: hands over leaderships and the controller role, then closes the metadata log.
 
 use quire_engine::controller::Request;
+use quire_engine::controller::partitions::handover;
 use quire_host::metadata_log::Metadata;
+use quire_shard::Router;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -10,7 +12,7 @@ use crate::shutdown::StopBudget;
 
 impl Cluster {
     /// Moves leaderships to other brokers, as far as the time budget allows.
-    pub(crate) async fn drain(&self, budget: StopBudget) {
+    pub(crate) async fn drain(&self, budget: StopBudget, router: &Router) {
         let is_alone = self.metadata.image().brokers().filter(|broker| broker.is_active()).count() < 2;
         if is_alone || self.view.is_removed() || self.metadata.quorum().has_failed {
             return;
@@ -23,6 +25,13 @@ impl Cluster {
         let Some(epoch) = *self.registration.epoch.borrow() else { return };
         // Leave every ISR, or commits would wait for this broker until its session expires.
         let goodbye = Request::FenceBroker { broker: self.view.broker, epoch };
+        // That also ends the leaderships that the drain has left here, and the controller does not announce it.
+        let leaving =
+            handover::leaving_partitions(&self.metadata.image(), &goodbye).remove(&self.view.broker);
+        if let Some(leaving) = leaving {
+            let _ = timeout(budget.closing_message_timeout(), router.announce_handover(None, leaving)).await;
+        }
+
         match timeout(budget.closing_message_timeout(), self.metadata.propose(goodbye)).await {
             Ok(Ok(_)) => {}
             Ok(Err(error)) => tracing::info!(%error, "the controller rejected the notice of this shutdown"),

@@ -92,6 +92,14 @@ impl Driver {
         }
     }
 
+    /// Returns the partitions that each leader would lose if the request were proposed now.
+    pub(super) fn leaving_partitions(
+        &self,
+        request: &Request,
+    ) -> BTreeMap<BrokerId, handover::LeavingPartitions> {
+        handover::leaving_partitions(self.proposals.pending_image(), request)
+    }
+
     pub(super) fn watch_active_term(&self) -> watch::Receiver<Option<RaftTerm>> {
         self.deciding.subscribe()
     }

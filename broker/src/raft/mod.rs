@@ -618,16 +618,19 @@ impl Node {
         // Other requests can move leaderships during a wait. The loop ends, because each round adds a broker.
         let mut announced = BTreeSet::new();
         loop {
-            let leaders = {
+            let (leaders, mut leaving) = {
                 let mut driver = self.lock_driver();
                 let leaders = &driver.departing_leaders(&request) - &announced;
                 if leaders.is_empty() {
                     return driver.propose(request);
                 }
-                leaders
+                (leaders, driver.leaving_partitions(&request))
             };
             let only = handover::only_partition(&request);
-            join_all(leaders.iter().map(|leader| self.transport.announce_handover(*leader, only))).await;
+            let announcements = Vec::from_iter(leaders.iter().map(|leader| {
+                self.transport.announce_handover(*leader, only, leaving.remove(leader).unwrap_or_default())
+            }));
+            join_all(announcements).await;
             announced.extend(leaders);
         }
     }

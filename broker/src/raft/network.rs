@@ -17,6 +17,7 @@ use openraft::raft::{
 };
 use openraft::{RaftNetworkFactory, RaftNetworkV2};
 use prost::Message;
+use quire_engine::controller::partitions::handover::LeavingPartitions;
 use quire_protocol::rpc::raft as wire;
 use quire_protocol::sync::lock;
 use quire_protocol::{BrokerId, TopicPartition, limits};
@@ -39,7 +40,12 @@ pub trait Transport: Debug + Send + Sync + 'static {
 
     /// Announces to a broker that it is about to lose leaderships. Returns once its successors have the records that it has
     /// acknowledged, or after a bounded wait.
-    fn announce_handover(&self, _leader: BrokerId, _only: Option<TopicPartition>) -> BoxFuture<'static, ()> {
+    fn announce_handover(
+        &self,
+        _leader: BrokerId,
+        _only: Option<TopicPartition>,
+        _leaving: LeavingPartitions,
+    ) -> BoxFuture<'static, ()> {
         Box::pin(async {})
     }
 }

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use quire_protocol::rpc::peer::{HandoverRequest, request, response};
+use quire_engine::controller::partitions::handover::LeavingPartitions;
+use quire_protocol::rpc::peer::{HandoverRequest, LeavingPartition, request, response};
 use quire_protocol::{BrokerId, TopicPartition, limits};
 
 use super::{Member, RaftMetadata, Transport, TransportError};
@@ -47,12 +48,23 @@ impl Transport for Peers {
         })
     }
 
-    fn announce_handover(&self, leader: BrokerId, only: Option<TopicPartition>) -> BoxFuture<'static, ()> {
+    fn announce_handover(
+        &self,
+        leader: BrokerId,
+        only: Option<TopicPartition>,
+        leaving: LeavingPartitions,
+    ) -> BoxFuture<'static, ()> {
         let peers = self.clone();
-        let request = only.map_or_else(HandoverRequest::default, |id| HandoverRequest {
+        let leaving = leaving.into_iter().map(|(id, leader_epoch)| LeavingPartition {
             topic_id: id.topic.0.to_vec().into(),
             partition: id.partition.0,
+            leader_epoch: leader_epoch.0,
         });
+        let request = HandoverRequest {
+            topic_id: only.map_or_else(Bytes::new, |id| id.topic.0.to_vec().into()),
+            partition: only.map_or(0, |id| id.partition.0),
+            leaving: leaving.collect(),
+        };
         Box::pin(async move {
             if let Err(error) =
                 peers.call(leader, request::Body::Handover(request), limits::HANDOVER_WAIT_MAX).await

@@ -271,7 +271,7 @@ impl Running {
             announce_stop(context.partitions.router().clone(), budget.handover_time_left()).await;
         // Move leaderships while the broker still serves, so that clients can follow.
         if handover == Handover::Leaderships {
-            logs.cluster.drain(budget).await;
+            logs.cluster.drain(budget, context.partitions.router()).await;
         }
         stop.request();
         if timeout(budget.response_time_left(), context.streams.wait_until_idle()).await.is_err() {

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use quire_engine::mutant::Mutant;
 use quire_simulator::mutants;
+use quire_simulator::world::handovers::count_duplicates;
 use quire_simulator::world::membership::{self, Change};
 use quire_simulator::world::{
     COLD_READS_SEED_BIT, Coverage, FIRST_ARCHIVE_SEED, FIRST_COPIES_SEED, FIRST_DELETION_SEED,
@@ -532,6 +533,15 @@ fn membership_changes_lose_nothing_and_pause_no_producer_for_two_seconds() {
 fn voters_are_not_replaced_without_a_majority() {
     let what = membership::run(Change::VotersDieTogether, 0).expect_err("one voter of three is left");
     assert!(what.contains("too few run"), "{what}");
+}
+
+#[test]
+fn planned_changes_of_leader_duplicate_no_record_without_a_producer_id() {
+    let duplicates = |names_partitions| {
+        (0..4).map(|seed| count_duplicates(seed, names_partitions)).sum::<Result<u64, String>>()
+    };
+    assert_eq!(duplicates(true), Ok(0));
+    assert!(duplicates(false).expect("the runs end") > 0, "no change meets an uncommitted batch");
 }
 
 /// A leader came back from an older copy of its disk. An empty replica copied it before an intact one could object, and the two

@@ -4,6 +4,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quire_engine::controller::partitions::handover::LeavingPartitions;
 use quire_engine::producer::ProducerDescription;
 use quire_engine::replication::{IsrProposal, Membership, Progress};
 use quire_protocol::frame::{FrameError, FrameSeed};
@@ -49,7 +50,9 @@ pub enum Event {
     Handover {
         /// The partition, if the change concerns only one.
         only: Option<TopicPartition>,
-        /// Dropped when the change can lose no acknowledged record.
+        /// The partitions that will move.
+        leaving: Arc<LeavingPartitions>,
+        /// Dropped when the change can lose no acknowledged record, and duplicate none.
         guard: HandoverGuard,
     },
     /// Respond, to show that the shard's thread runs.

@@ -7,6 +7,7 @@ use std::thread::Thread;
 use std::time::Duration;
 
 use crossbeam_channel::Sender;
+use quire_engine::controller::partitions::handover::LeavingPartitions;
 use quire_protocol::TopicPartition;
 use tokio::sync::{Notify, mpsc};
 
@@ -85,10 +86,14 @@ impl Router {
         self.0[shard].direct.send_batched([event]);
     }
 
-    /// Prepares one partition, or all, for a planned change of leader. Returns once the in-sync replicas have every acknowledged record.
-    pub async fn announce_handover(&self, only: Option<TopicPartition>) {
+    /// Prepares one partition, or all, for a planned change of leader. Returns once the in-sync replicas have every acknowledged record,
+    /// and every batch without a producer id that the `leaving` partitions have appended.
+    pub async fn announce_handover(&self, only: Option<TopicPartition>, leaving: LeavingPartitions) {
+        let leaving = Arc::new(leaving);
         let (guard, mut dropped) = tokio::sync::mpsc::channel(1);
-        (0..self.shards()).for_each(|shard| self.send(shard, Event::Handover { only, guard: guard.clone() }));
+        for shard in 0..self.shards() {
+            self.send(shard, Event::Handover { only, leaving: Arc::clone(&leaving), guard: guard.clone() });
+        }
         drop(guard);
         dropped.recv().await;
     }

@@ -36,7 +36,7 @@ impl LeaderRole {
     }
 
     pub(super) fn can_append(&self) -> bool {
-        !self.awaits_space && self.held_until.is_none() && !self.is_lingering
+        !self.awaits_space && self.clock_check_at.is_none() && !self.is_lingering
     }
 
     pub(super) fn append_queued(&mut self, core: &mut PartitionCore, now: Now) {

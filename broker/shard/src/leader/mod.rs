@@ -14,6 +14,7 @@ pub(crate) mod conditional;
 pub(crate) mod copying;
 pub mod feed;
 pub(crate) mod handover;
+mod holding;
 pub(crate) mod key_lookup;
 pub(crate) mod linger;
 pub(crate) mod refill;
@@ -54,6 +55,7 @@ use crate::leader::admission::{await_producer_retry, producer_sequence};
 use crate::leader::conditional::{ConditionalBatch, ConditionalQueue};
 use crate::leader::copying::CopyQueue;
 use crate::leader::handover::{Handover, HandoverGuard};
+use crate::leader::holding::HeldBatches;
 use crate::leader::key_lookup::KeyLookupDone;
 use crate::leader::linger::{CommitGroup, Lingers};
 use crate::leader::waiters::{PendingReply, SafeOffsets, Waiters};
@@ -73,11 +75,12 @@ pub(crate) struct LeaderRole {
     /// The log is allocating space for the next batch.
     awaits_space: bool,
     /// When to check again, while queued batches wait for the wall clock to be verified.
-    held_until: Option<Time>,
+    clock_check_at: Option<Time>,
     /// The queued batches wait for a commit.
     is_lingering: bool,
     waiters: Waiters,
     handover: Option<Handover>,
+    held: Option<HeldBatches>,
     /// Streams that were sent an error. Their batches still in flight must not be appended.
     broken: Vec<mpsc::WeakSender<ProduceReply>>,
     pub(crate) followers: BTreeMap<BrokerId, FollowerStream>,
@@ -154,10 +157,11 @@ impl LeaderRole {
             conditional: ConditionalQueue::default(),
             copies: CopyQueue::default(),
             awaits_space: false,
-            held_until: None,
+            clock_check_at: None,
             is_lingering: false,
             waiters,
             handover,
+            held: None,
             broken,
             followers: BTreeMap::new(),
             woken_for: (Offset::ZERO, Offset::ZERO, Offset::ZERO),
@@ -221,7 +225,8 @@ impl LeaderRole {
         if has_stream_failed(&mut self.broken, &reply) {
             return;
         }
-        let pending = PendingReply { acks, unknown_producer, reply, permit };
+        let pending =
+            PendingReply { acks, has_producer_id: header.producer_id != -1, unknown_producer, reply, permit };
         let refusal = admission::mirror_error(core, &header).or_else(|| core.append_error());
         let refusal = refusal.or_else(|| self.produce_error(leader_epoch, acks));
         let refusal =
@@ -232,7 +237,7 @@ impl LeaderRole {
         }
         let batch = NewBatch { header, bytes: batch };
         let Some(attempt) = condition else {
-            return self.queued.push_back(QueuedBatch { batch, enlisted, pending });
+            return self.enqueue(QueuedBatch { batch, enlisted, pending });
         };
         match producer_sequence(&header).filter(|_| acks != Acks::None) {
             Some(numbering) => self.conditional.push(ConditionalBatch { batch, numbering, attempt, pending }),
@@ -257,7 +262,7 @@ impl LeaderRole {
     pub(crate) fn announce_handover(&mut self, now: Now, guard: HandoverGuard) -> bool {
         self.begin_handover(now.time).hold(guard);
         self.update_handover();
-        !self.waiters.is_empty()
+        !self.waiters.is_empty() || self.held_deadline().is_some()
     }
 
     /// Begins a handover, or extends the one that is under way.
@@ -271,7 +276,8 @@ impl LeaderRole {
     fn update_handover(&mut self) -> Offset {
         let Some(handover) = &mut self.handover else { return self.leader.safe_end() };
         let replicated_end = self.leader.replicated_end();
-        if replicated_end >= self.waiters.leader_acknowledged_end {
+        let awaited_end = self.held.as_ref().map_or(Offset::ZERO, |held| held.awaited_end);
+        if replicated_end >= self.waiters.leader_acknowledged_end.max(awaited_end) {
             handover.on_replicated();
         }
         replicated_end.min(self.leader.safe_end())
@@ -481,9 +487,10 @@ impl LeaderRole {
             self.handle_input(core, now, LeaderInput::TimePassed);
         }
         self.handover.take_if(|handover| handover.ends_at <= now.time);
+        self.release_overdue_batches(now.time);
         let has_batches =
             !self.queued.is_empty() || self.conditional.has_batches() || self.copies.has_batches();
-        self.held_until =
+        self.clock_check_at =
             (now.awaits_verdict && has_batches).then(|| now.time + limits::CLOCK_VERDICT_POLL_INTERVAL);
         let group = if has_batches { CommitGroup::of(&self.leader) } else { None };
         self.is_lingering = group.is_some_and(|group| self.lingers(core, now, lingers, group));
@@ -554,7 +561,10 @@ impl LeaderRole {
 
     pub(crate) fn deadline(&self) -> Option<Time> {
         let handover = if self.waiters.is_empty() { None } else { self.handover.as_ref() };
-        [self.leader.deadline(), self.held_until, handover.map(|it| it.ends_at)].into_iter().flatten().min()
+        [self.leader.deadline(), self.clock_check_at, self.held_deadline(), handover.map(|it| it.ends_at)]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     pub(crate) fn role(&self, assignment: &Assignment) -> PartitionRole {
@@ -633,10 +643,11 @@ impl LeaderRole {
         }
     }
 
-    /// Rejects the queued batches, and remembers that their producers may retry them.
+    /// Rejects the queued and held batches, and remembers that their producers may retry them.
     fn refuse_queued(&mut self, core: &mut PartitionCore, error: &RequestError) {
         self.copies.refuse(error);
-        for queued in std::mem::take(&mut self.queued) {
+        let held = self.held.as_mut().map(|held| std::mem::take(&mut held.batches)).unwrap_or_default();
+        for queued in std::mem::take(&mut self.queued).into_iter().chain(held) {
             await_producer_retry(&mut core.producers, &queued.batch.header, error);
             self.refuse(queued.pending, error.clone());
         }

@@ -17,12 +17,18 @@ use crate::handle::request::Permit;
 #[derive(Debug)]
 pub(crate) struct PendingReply {
     pub(crate) acks: Acks,
+    pub(crate) has_producer_id: bool,
     pub(crate) unknown_producer: UnknownProducerPolicy,
     pub(crate) reply: Reply,
     pub(crate) permit: Permit,
 }
 
 impl PendingReply {
+    /// Whether the producer sends the batch again after an error, and no leader would recognize it.
+    pub(crate) fn is_duplicated_by_retry(&self) -> bool {
+        !self.has_producer_id && self.acks != Acks::None
+    }
+
     fn send(self, reply: ProduceReply) {
         self.reply.send(reply);
     }
@@ -80,6 +86,15 @@ pub(crate) struct Waiters {
 impl Waiters {
     pub(crate) fn is_empty(&self) -> bool {
         self.all.is_empty() && self.leader.is_empty()
+    }
+
+    /// Returns the end of the last unacknowledged batch that a retry would duplicate.
+    pub(crate) fn end_duplicated_by_retry(&self) -> Offset {
+        let ends = self.all.iter().chain(&self.leader).filter_map(|waiter| match waiter.outcome {
+            AppendResult::Appended { end, .. } if waiter.pending.is_duplicated_by_retry() => Some(end),
+            _ => None,
+        });
+        ends.max().unwrap_or_default()
     }
 
     /// Queues the acknowledgement of a batch that ends at `end`. With `acks = none` there is none.
@@ -194,6 +209,7 @@ mod tests {
             waiters.queue_ack(
                 PendingReply {
                     acks: Acks::All,
+                    has_producer_id: false,
                     unknown_producer: UnknownProducerPolicy::Reject,
                     reply: reply.clone().into(),
                     permit,

@@ -64,6 +64,8 @@ pub(crate) struct Partition {
     is_going_back: bool,
     /// When the controller last announced a change of leader.
     handover_announced_at: Option<Time>,
+    /// The last leader epoch whose end was announced, and the time of that announcement.
+    ending_epoch: Option<(LeaderEpoch, Time)>,
     /// The log has refused the truncation of this leader epoch.
     refused_truncation: Option<LeaderEpoch>,
     /// The role changed since the shard last checked.
@@ -150,6 +152,7 @@ impl Partition {
             is_role_pending: true,
             is_going_back: false,
             handover_announced_at: None,
+            ending_epoch: None,
             refused_truncation: None,
             has_new_role: false,
             #[cfg(feature = "mutants")]
@@ -521,10 +524,21 @@ impl Partition {
         }
     }
 
-    /// Prepares for a planned change of leader. Returns whether producers wait for replies.
-    pub(crate) fn announce_handover(&mut self, now: Now, guard: &HandoverGuard) -> bool {
+    /// Prepares for a planned change of leader, which ends the leader epoch `ending` if that is given. Returns whether producers
+    /// wait for replies.
+    pub(crate) fn announce_handover(
+        &mut self,
+        now: Now,
+        ending: Option<LeaderEpoch>,
+        guard: &HandoverGuard,
+    ) -> bool {
         self.handover_announced_at = Some(now.time);
+        self.ending_epoch = ending.map(|epoch| (epoch, now.time)).or(self.ending_epoch);
+
         let Role::Leading(leading) = &mut self.role else { return false };
+        if let Some(epoch) = ending {
+            leading.hold_batches(epoch, now.time);
+        }
         leading.announce_handover(now, guard.clone())
     }
 

@@ -172,6 +172,9 @@ impl Partition {
         if let Some(announced_at) = self.handover_announced_at {
             leading.begin_handover(announced_at);
         }
+        if let Some((epoch, announced_at)) = self.ending_epoch {
+            leading.hold_batches(epoch, announced_at);
+        }
         #[cfg(feature = "mutants")]
         if let Some(earlier) = &self.earlier {
             leading.keep_progress_of(earlier);

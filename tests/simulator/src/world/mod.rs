@@ -19,6 +19,7 @@ mod extra_faults;
 mod faults;
 mod first_copies;
 pub mod footprint;
+pub mod handovers;
 mod healing;
 mod hosting;
 mod members;

@@ -2,7 +2,7 @@
 
 use quire_engine::controller::brokers::recovery::recover_from_survivor;
 use quire_engine::controller::image::events::Event;
-use quire_engine::controller::partitions::handover::departing_leaders;
+use quire_engine::controller::partitions::handover::{departing_leaders, leaving_partitions};
 use quire_protocol::limits;
 
 use super::*;
@@ -101,9 +101,12 @@ fn every_planned_change_of_leader_is_announced_to_the_leader() {
     let mut check = |request: &dyn Fn(&Cluster) -> Request| {
         let (request, before) = (request(&cluster), cluster.partition(id).leader.expect("it has one"));
         let announced = departing_leaders(cluster.image(), &request);
+        let leaving = leaving_partitions(cluster.image(), &request).remove(&before).unwrap_or_default();
+        let leader_epoch = cluster.partition(id).leader_epoch;
         cluster.request(request.clone());
         let has_moved = cluster.partition(id).leader != Some(before);
         assert!(!has_moved || announced.contains(&before), "{request:?}");
+        assert_eq!(leaving.get(&id), has_moved.then_some(&leader_epoch), "{request:?}");
         has_moved
     };
     let reassign = |to: &[u32]| Request::Reassign(Reassign { partition: id, replicas: Some(broker_ids(to)) });

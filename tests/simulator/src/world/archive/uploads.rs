@@ -112,7 +112,11 @@ impl World {
         Ok(())
     }
 
-    pub(super) fn send_to_shard(&mut self, broker: BrokerId, event: Event) -> Result<(), Violation> {
+    pub(in crate::world) fn send_to_shard(
+        &mut self,
+        broker: BrokerId,
+        event: Event,
+    ) -> Result<(), Violation> {
         self.with_broker(broker, |running, effects| {
             running.events.push(event);
             effects.push(Effect::Round);
