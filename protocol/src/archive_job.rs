@@ -112,8 +112,17 @@ pub struct UploadRange {
     pub below: Offset,
     /// The longest span of append times in one object, because retention drops only whole objects.
     pub span_max: Option<Duration>,
+    /// The largest object (bytes), if retention needs smaller ones than [`UploadLimits::object_bytes`].
+    pub bytes_max: Option<u64>,
     /// Whether the topic is compacted. The archive of any other is replaced only after damage, because its log may have lost records.
     pub is_compacted: bool,
+}
+
+impl UploadRange {
+    /// Returns the size of a full object (bytes).
+    pub fn object_bytes(&self, limits: &UploadLimits) -> u64 {
+        self.bytes_max.map_or(limits.object_bytes, |bytes| bytes.min(limits.object_bytes))
+    }
 }
 
 /// The result of a job.

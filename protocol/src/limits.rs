@@ -593,6 +593,8 @@ pub const DESCRIPTORS_MIN: u64 = 4096;
 pub const SEGMENT_BYTES_MIN: u64 = 64 * 1024;
 /// Default segment (bytes).
 pub const SEGMENT_BYTES_DEFAULT: u64 = 128 * 1024 * 1024;
+/// Default age at which a segment is sealed although it is not full.
+pub const SEGMENT_AGE_DEFAULT: Duration = Duration::from_secs(7 * 24 * 3600);
 /// Largest segment (bytes); positions within one fit 32 bits.
 pub const SEGMENT_BYTES_MAX: u64 = 1024 * 1024 * 1024;
 /// The most recently written bytes, over all logs, that are assumed to be still in the page cache.

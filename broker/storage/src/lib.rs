@@ -66,8 +66,8 @@ pub use jobs::{Job, JobDone, JobKind, shortage_of};
 pub use journal::{Journal, JournalOptions, JournalView, WriteBack, log_dir};
 pub use key_index::{KeyLookupError, KeyRecords};
 pub use log::{
-    AppendContext, CompactionSettings, JobEffects, JobOptions, Log, LogOptions, MergeSettings, NewBatch,
-    RepairEvent,
+    AgeLimit, AppendContext, CompactionSettings, JobEffects, JobOptions, Log, LogOptions, MergeSettings,
+    NewBatch, RepairEvent, SizeLimit, SplitSettings,
 };
 pub use mmap::PrefaultedMemory;
 pub use open_segments::OpenSegments;

@@ -39,6 +39,8 @@ pub(crate) struct SegmentWriter {
     current: Option<OutputSegment>,
     /// The finished segments, durable with their indexes.
     pub(crate) done: Vec<SegmentEntry>,
+    /// The append time of each finished segment's first frame.
+    pub(crate) first_append_times: Vec<Timestamp>,
 }
 
 #[derive(Debug)]
@@ -61,11 +63,24 @@ struct OutputSegment {
 
 impl SegmentWriter {
     pub(crate) fn new(options: OutputOptions) -> SegmentWriter {
-        SegmentWriter { options, spare_serial: None, next: Offset::ZERO, current: None, done: Vec::new() }
+        SegmentWriter {
+            options,
+            spare_serial: None,
+            next: Offset::ZERO,
+            current: None,
+            done: Vec::new(),
+            first_append_times: Vec::new(),
+        }
     }
 
     pub(crate) fn start_at(&mut self, base_offset: Offset) {
         self.next = base_offset;
+    }
+
+    /// Returns the first append time and the length (bytes) of the unfinished segment, if it has a frame.
+    pub(crate) fn current_part(&self) -> Option<(Timestamp, u64)> {
+        let current = self.current.as_ref()?;
+        Some((current.first_append_time?, current.position()))
     }
 
     /// Ensures that the current segment has space for the frame. Returns `false` if that needs a new serial.
@@ -154,6 +169,7 @@ impl SegmentWriter {
         let (disk, dir) = (&*self.options.disk, self.options.dir.as_path());
         let (name, is_compacted) = (current.name, current.is_compacted);
         current.index.store(disk, dir, name, &sealed).map_err(Failure::of("writing an index"))?;
+        self.first_append_times.push(current.first_append_time.unwrap_or(sealed.last_append_time));
         self.done.push(SegmentEntry { name, sealed: Some(sealed), is_compacted });
         self.current = None;
         Ok(())

@@ -4,16 +4,17 @@
 //! log stays readable for readers that still hold it.
 
 use std::io;
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, RwLock};
 
 use arc_swap::ArcSwapOption;
-use quire_protocol::frame::FrameHeader;
+use quire_protocol::frame::{self, FrameHeader};
 use quire_protocol::ids::{Offset, Timestamp};
 use quire_protocol::limits;
 use quire_protocol::sync::{lock, read_lock, write_lock};
 
-use crate::disk::DiskFile;
+use crate::disk::{Disk, DiskFile, OpenMode};
 use crate::index::{SegmentIndex, max_record_timestamp};
 use crate::manifest::{SealedBounds, SegmentEntry, SegmentFile, SegmentName};
 use crate::mmap::Mapping;
@@ -43,6 +44,9 @@ pub(crate) struct Segment {
     aged_position: AtomicU64,
     /// The owner's uptime (ms) at the age check before the last append; `u64::MAX` if unknown.
     aged_from_ms: AtomicU64,
+    /// The append time (ms) that corresponds to the owner's start, by the clock that was furthest behind while the segment grew;
+    /// `i64::MAX` if unknown.
+    clock_base_ms: AtomicI64,
     /// The part written since the log was opened, which may still be in the page cache.
     recent: RecentWrites,
     /// `None` until a read needs it, for a segment that was sealed when the log was opened.
@@ -151,6 +155,7 @@ impl Segment {
             last_append_time: AtomicI64::new(extent.last_append_time.0),
             aged_position: AtomicU64::new(extent.position),
             aged_from_ms: AtomicU64::new(u64::MAX),
+            clock_base_ms: AtomicI64::new(i64::MAX),
             recent,
             is_index_stored: AtomicBool::new(index.is_none()),
             recovered_index_len: None,
@@ -233,6 +238,19 @@ impl Segment {
         self.first_append_time.store(time.0, Ordering::Release);
     }
 
+    /// Reads the first frame's append time, unless it is known. It blocks. Damage is ignored here and left to readers.
+    pub(crate) fn load_first_append_time(&self, disk: &dyn Disk, dir: &Path) {
+        let mut header = [0; frame::HEADER_LEN];
+        if self.first_append_time().is_none()
+            && !self.is_empty()
+            && let Ok(file) = disk.open(&dir.join(self.file_name()), OpenMode::Read)
+            && file.read_exact_at(0, &mut header).is_ok()
+            && let Ok(header) = FrameHeader::parse(&header)
+        {
+            self.set_first_append_time(header.append_time);
+        }
+    }
+
     pub(crate) fn last_append_time(&self) -> Timestamp {
         Timestamp(self.last_append_time.load(Ordering::Acquire))
     }
@@ -246,11 +264,18 @@ impl Segment {
     /// uptime (ms), or by their append times alone if it is `None`.
     pub(crate) fn check_growth(&self, checked_at_ms: Option<u64>) -> bool {
         let position = self.position();
-        let has_grown = self.aged_position.swap(position, Ordering::Relaxed) != position;
-        if has_grown {
-            self.aged_from_ms.store(checked_at_ms.unwrap_or(u64::MAX), Ordering::Relaxed);
+        let before = self.aged_position.swap(position, Ordering::Relaxed);
+        if before == position {
+            return false;
         }
-        has_grown
+
+        self.aged_from_ms.store(checked_at_ms.unwrap_or(u64::MAX), Ordering::Relaxed);
+        let new_append_time =
+            if before == 0 { self.first_append_time() } else { Some(self.last_append_time()) };
+        if let Some((time, checked_at_ms)) = new_append_time.zip(checked_at_ms) {
+            self.clock_base_ms.fetch_min(time.0.saturating_sub_unsigned(checked_at_ms), Ordering::Relaxed);
+        }
+        true
     }
 
     /// Returns an upper bound on the last frame's age (ms), by the monotonic clock. `None` if the frame was
@@ -272,6 +297,18 @@ impl Segment {
         let known = sources.iter().map(|source| source.aged_from_ms.load(Ordering::Relaxed));
         let youngest = known.filter(|from_ms| *from_ms != u64::MAX).max();
         self.aged_from_ms.store(youngest.unwrap_or(u64::MAX), Ordering::Relaxed);
+    }
+
+    /// Gives a part of a split segment its age by the monotonic clock, so that a jump of the wall clock does not make it older.
+    pub(crate) fn inherit_age_as_part(&self, source: &Segment) {
+        let clock_base_ms = source.clock_base_ms.load(Ordering::Relaxed);
+        self.clock_base_ms.store(clock_base_ms, Ordering::Relaxed);
+
+        // A part from before the owner's start ages by its append times alone.
+        if let Ok(uptime_ms) = u64::try_from(self.last_append_time().0.saturating_sub(clock_base_ms)) {
+            self.aged_from_ms
+                .store(uptime_ms.min(source.aged_from_ms.load(Ordering::Relaxed)), Ordering::Relaxed);
+        }
     }
 
     /// The size limit for appends and preallocation (bytes).

@@ -175,6 +175,13 @@ impl SharedLog {
         *lock(&self.deleted_times) = deleted;
     }
 
+    /// Extends the bound to the frames that are about to leave the front of the log.
+    pub(crate) fn add_deleted_times(&self, dropped: DeletedTimes) {
+        let earlier = self.deleted_times().unwrap_or(dropped);
+        let (end, highest) = (earlier.end.max(dropped.end), earlier.highest.max(dropped.highest));
+        self.set_deleted_times(Some(DeletedTimes { end, highest }));
+    }
+
     pub(crate) fn key_index(&self) -> Option<Arc<KeyIndex>> {
         self.key_index.load_full()
     }
@@ -239,11 +246,7 @@ impl SharedLog {
             && let Some(highest) =
                 segments[..count].iter().map(|segment| highest_plausible_timestamp(segment)).max()
         {
-            let dropped = DeletedTimes { end: first.base_offset(), highest };
-            let earlier = self.deleted_times().unwrap_or(dropped);
-            let both =
-                DeletedTimes { end: earlier.end.max(dropped.end), highest: earlier.highest.max(highest) };
-            self.set_deleted_times(Some(both));
+            self.add_deleted_times(DeletedTimes { end: first.base_offset(), highest });
         }
 
         let bytes = segments[..count].iter().map(|segment| segment.position()).sum();

@@ -2,6 +2,7 @@
 
 pub mod archive;
 pub mod kafka;
+pub mod precision;
 mod setting;
 mod table;
 pub mod values;
@@ -157,7 +158,7 @@ impl Default for TopicConfig {
             retention: Some(Duration::from_secs(7 * 24 * 3600)),
             retention_bytes: None,
             segment_bytes: limits::SEGMENT_BYTES_DEFAULT,
-            segment_age: Duration::from_secs(7 * 24 * 3600),
+            segment_age: limits::SEGMENT_AGE_DEFAULT,
             message_bytes_max: limits::MESSAGE_BYTES_DEFAULT,
             timestamp_type: MessageTimestampType::CreateTime,
             min_insync_replicas: 1,

@@ -212,7 +212,7 @@ pub const SETTINGS: &[Setting] = &[
         |c, v| parse_or_unlimited(v, 0, LONG_MAX).map(|n| c.retention_bytes = n),
         |c| c.retention_bytes.map_or("-1".into(), |n| n.to_string()),
     )
-    .doc("The oldest segments of a partition are deleted when it exceeds this size; -1 is no limit.")
+    .doc("The oldest records of a partition are deleted when it exceeds this size by a tenth; -1 is no limit.")
     .in_kafka(Values::Long(i64::MIN), "log.retention.bytes")
     .clamped(-1, i64::MAX)
     .effect(Effect::RetentionLimit),
@@ -221,7 +221,7 @@ pub const SETTINGS: &[Setting] = &[
         |c, v| parse_or_unlimited(v, 0, LONG_MAX).map(|n| c.retention = n.map(Duration::from_millis)),
         |c| c.retention.map_or("-1".into(), |d| d.as_millis().to_string()),
     )
-    .doc("A segment is deleted this long after the append of its newest record; -1 keeps it forever.")
+    .doc("A record is deleted this long after its append, or up to a tenth later; -1 keeps it forever.")
     .in_kafka(Values::Long(-1), "log.retention.ms")
     .effect(Effect::RetentionLimit),
     parsed(
@@ -232,7 +232,7 @@ pub const SETTINGS: &[Setting] = &[
         },
         |c| c.segment_bytes.to_string(),
     )
-    .doc("The size at which a segment is sealed. Retention deletes whole segments.")
+    .doc("The size at which a segment is sealed. With the default, segments are also limited to a tenth of retention.bytes.")
     .in_kafka(Values::Int(14, i32::MAX), "log.segment.bytes")
     .clamped(limits::SEGMENT_BYTES_MIN as i64, limits::SEGMENT_BYTES_MAX as i64),
     noted("segment.index.bytes", "10485760", Values::Int(4, i32::MAX)),
@@ -244,7 +244,7 @@ pub const SETTINGS: &[Setting] = &[
         },
         |c| c.segment_age.as_millis().to_string(),
     )
-    .doc("The age at which a segment is sealed even if it is not full, so that retention and compaction reach it.")
+    .doc("The age at which a segment is sealed even if it is not full. With the default, it is sealed earlier if retention.ms needs that.")
     .in_kafka(Values::Long(1), "log.roll.ms")
     .clamped(SEGMENT_MS_MIN as i64, i64::MAX),
     parsed(

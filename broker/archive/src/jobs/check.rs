@@ -78,7 +78,8 @@ async fn upload_again(context: &JobContext<'_>, entry: &ObjectEntry, damage: Arc
     if entry.offsets.start < context.log.log_start() || !crate::names::is_own(context.cluster, &entry.name) {
         return Err(damage.into());
     }
-    let range = UploadRange { below: entry.offsets.end, span_max: None, is_compacted: false };
+    let range =
+        UploadRange { below: entry.offsets.end, span_max: None, bytes_max: None, is_compacted: false };
     let (parts, rebuilt) =
         upload::read_object(context, entry.offsets.start, range)?.finish(entry.name.clone());
     if rebuilt != *entry {

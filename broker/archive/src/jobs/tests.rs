@@ -20,7 +20,8 @@ use super::*;
 use crate::{BucketErrorKind, MemoryBucket, ObjectEntry, load_blocks, load_footer, load_manifest, load_page};
 
 const PARTITION: TopicPartition = TopicPartition { topic: TopicId([3; 16]), partition: PartitionIndex(7) };
-const ALL: UploadRange = UploadRange { below: Offset::MAX, span_max: None, is_compacted: false };
+const ALL: UploadRange =
+    UploadRange { below: Offset::MAX, span_max: None, bytes_max: None, is_compacted: false };
 const UPLOAD: ArchiveJob = ArchiveJob::Upload(ALL);
 const AFTER_TRIM: ArchiveJob = ArchiveJob::Expire { before: None, keep_bytes: None };
 /// The length of a frame with a key and a value of one byte each.

@@ -26,7 +26,7 @@ pub(super) async fn extend(mut draft: Draft<'_>, range: UploadRange) -> Result<J
         return replace(draft, range, Offset::MAX).await;
     }
     // The rest after whole objects waits for more records, because a small object costs as many requests as a large one.
-    let whole = log.estimate_bytes_from(draft.manifest.end()) / limits.object_bytes;
+    let whole = log.estimate_bytes_from(draft.manifest.end()) / range.object_bytes(&limits);
     let count = if whole == 0 { limits.objects_at_once } else { limits.objects_at_once.min(whole as usize) };
     put_objects(&mut draft, range, count).await?;
     let removed_since = log.compaction_bounds().removed_to > removed_to.max(head.end);
@@ -84,8 +84,9 @@ pub(super) fn read_object(
     let JobContext { log, limits, .. } = context;
     let mut object = ObjectBuilder::new(from, limits.block_bytes);
     let (mut below, mut first_time) = (range.below, None);
-    while object.bytes() < limits.object_bytes {
-        let room = (limits.object_bytes - object.bytes()) as usize;
+    let object_bytes = range.object_bytes(limits);
+    while object.bytes() < object_bytes {
+        let room = (object_bytes - object.bytes()) as usize;
         let (mut slice, aborted) =
             log.read_committed(object.end(), room.min(limits.block_bytes), below, Residency::Any)?;
         if slice.bytes == 0 || (slice.bytes > room && object.bytes() > 0) {

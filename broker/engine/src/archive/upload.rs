@@ -13,14 +13,13 @@ use quire_protocol::archive_job::{
     ArchiveJob, JobReport, ManifestSummary, UploadCause, UploadLimits, UploadRange,
 };
 use quire_protocol::backoff::ExponentialBackoff;
+use quire_protocol::topic_config::precision::{deletion_bytes, deletion_span};
 use quire_protocol::{Offset, Timestamp};
 
 use super::view::UploadView;
 use crate::Time;
 use crate::mutant::{self, Mutant};
 
-/// An object spans at most this fraction of `retention.ms`, unless the interval is longer.
-const OBJECTS_PER_RETENTION: u32 = 8;
 /// The longest delay before a check that has found damage is repeated.
 const CHECK_DELAY_MAX: Duration = Duration::from_secs(3600);
 
@@ -446,7 +445,6 @@ fn replacement(view: &UploadView<'_>) -> Option<(UploadRange, Offset)> {
 }
 
 fn upload_range(view: &UploadView<'_>) -> UploadRange {
-    let span_max =
-        view.retention.map(|age| (age / OBJECTS_PER_RETENTION).max(view.interval.saturating_mul(2)));
-    UploadRange { below: view.log.stable_end, span_max, is_compacted: view.is_compacted }
+    let (span_max, bytes_max) = (view.retention.map(deletion_span), view.retention_bytes.map(deletion_bytes));
+    UploadRange { below: view.log.stable_end, span_max, bytes_max, is_compacted: view.is_compacted }
 }

@@ -27,7 +27,12 @@ fn head(generation: u64, end: u64) -> ArchiveHead {
 }
 
 fn upload(below: u64) -> ArchiveJob {
-    ArchiveJob::Upload(UploadRange { below: Offset(below), span_max: None, is_compacted: false })
+    ArchiveJob::Upload(UploadRange {
+        below: Offset(below),
+        span_max: None,
+        bytes_max: None,
+        is_compacted: false,
+    })
 }
 
 fn with_oldest() -> ManifestSummary {

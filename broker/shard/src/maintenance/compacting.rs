@@ -1,7 +1,8 @@
 //! Schedules compaction, one log of a shard at a time, because each needs memory for its keys.
 //!
 //! A pass starts with the retention check and visits every log of the shard. Most need nothing. Merges are
-//! slow and never urgent, so a pass has at most one, and logs take turns.
+//! slow and never urgent, so a pass has at most one, and logs take turns. Retention waits for a split, so that
+//! comes before a log's compaction, and a pass has any number.
 
 use std::collections::VecDeque;
 
@@ -48,8 +49,9 @@ impl Shard {
         }
         while let Some(id) = self.compacting.waiting.pop_front() {
             let Some(Slot::Open { partition, end: None }) = self.slots.get_mut(&id) else { continue };
-            let is_merge = !partition.shared().config().cleanup.compacts();
-            if !(is_merge && self.compacting.merged.is_some()) && partition.compact(now) {
+            let is_split = partition.split(now);
+            let is_merge = !is_split && !partition.shared().config().cleanup.compacts();
+            if is_split || !(is_merge && self.compacting.merged.is_some()) && partition.compact(now) {
                 if is_merge {
                     self.compacting.merged = Some(id);
                 }

@@ -50,6 +50,8 @@ impl Partition {
                 self.core.roll_if_old(now);
             }
         }
+        let settings = self.core.split_settings(now);
+        self.core.log.seal_for_retention(&settings);
         self.core.warn_if_still_outdated(now, self.assignment.leader_epoch);
         self.core.check_use(now, idle);
         let is_only_copy = !self.assignment.repairs_holes;
@@ -71,6 +73,11 @@ impl Partition {
     /// Starts a due compaction; returns whether one is pending. Each replica compacts its committed records.
     pub(crate) fn compact(&mut self, now: Now) -> bool {
         !matches!(self.role, Role::Resuming(_)) && self.core.compact(now)
+    }
+
+    /// Starts a due split of the oldest segment; returns whether there is one.
+    pub(crate) fn split(&mut self, now: Now) -> bool {
+        !matches!(self.role, Role::Resuming(_)) && self.core.split(now)
     }
 
     /// `None` if damage or a read error has hidden a part of the state, until the log is opened again or reset.

@@ -17,8 +17,9 @@ use quire_host::clock::Now;
 use quire_protocol::topic_config::{Sync, TopicConfig};
 use quire_protocol::{BrokerId, LeaderEpoch, Offset, command, limits};
 use quire_storage::{
-    AppendErrorKind, CompactionSettings, DeletedRange, Job, JobDone, JobEffects, JobKind, JobOptions, Log,
-    LogOptions, MergeSettings, ReadError, ResourceShortage, RetentionClocks,
+    AgeLimit, AppendErrorKind, CompactionSettings, DeletedRange, Job, JobDone, JobEffects, JobKind,
+    JobOptions, Log, LogOptions, MergeSettings, ReadError, ResourceShortage, RetentionClocks, SizeLimit,
+    SplitSettings,
 };
 
 use crate::ShardMetrics;
@@ -156,7 +157,7 @@ pub(crate) fn log_options(config: &TopicConfig, assignment: &Assignment, limits:
     let local_age = policy.and_then(|policy| policy.local_retention).unwrap_or(Duration::MAX);
     let segment_age = config.segment_age.min(local_age.max(limits::PRODUCER_IDLE_TIME));
     LogOptions {
-        segment_bytes: config.segment_bytes,
+        segment_bytes: config.full_segment_bytes(),
         segment_age_ms: u64::try_from(segment_age.as_millis()).unwrap_or(u64::MAX),
         is_synced: config.sync == Sync::Always,
         has_key_index: config.has_key_index,
@@ -532,6 +533,30 @@ impl PartitionCore {
         }
     }
 
+    /// Returns the retention that the log's segments must fit. Every replica keeps its own segments fit, because it can lead next, and
+    /// because its disk must not keep records that the leader has deleted.
+    pub(crate) fn split_settings(&self, now: Now) -> SplitSettings {
+        let retention = if now.is_trusted { self.retention_at(now) } else { None };
+        let age = retention.zip(self.config.segment_deletion_span());
+        let size = self.config.retention_bytes.zip(self.config.segment_deletion_bytes());
+        SplitSettings {
+            age: age.map(|(retention, span)| AgeLimit::new(now.timestamp, retention, span)),
+            size: size.map(|(retention_bytes, segment_bytes)| SizeLimit { retention_bytes, segment_bytes }),
+        }
+    }
+
+    /// Starts a split of the oldest segment if retention needs one, and returns whether it has.
+    pub(crate) fn split(&mut self, now: Now) -> bool {
+        let settings = self.split_settings(now);
+        self.may_rewrite() && self.log.split(now.timestamp, &settings)
+    }
+
+    fn may_rewrite(&self) -> bool {
+        // A returning log is about to be truncated, which is not possible inside its compacted range.
+        let is_suspended = self.mirror == MirrorState::Returning || self.shared.assignment().is_deleted;
+        self.health.write_error().is_none() && !is_suspended
+    }
+
     /// Whether `delete.retention.ms` has not passed since an undeletion. The deadlines in the batches ran on while no group could read.
     pub(crate) fn keeps_tombstones(&self, now: Now) -> bool {
         self.undeletion.as_ref().is_some_and(|undeletion| {
@@ -562,9 +587,7 @@ impl PartitionCore {
     /// Starts a compaction or merge if one is due, and returns whether one is pending. None starts while the
     /// wall clock may be wrong, because tombstones and the records they delete must stay for a minimum time.
     pub(crate) fn compact(&mut self, now: Now) -> bool {
-        // A returning log is about to be truncated, which is not possible inside its compacted range.
-        let is_suspended = self.mirror == MirrorState::Returning || self.shared.assignment().is_deleted;
-        if self.health.write_error().is_none() && now.is_trusted && !is_suspended {
+        if self.may_rewrite() && now.is_trusted {
             let config = &self.config;
             let merging = self.limits.merging;
             if config.cleanup.compacts() {
@@ -678,7 +701,7 @@ impl PartitionCore {
     }
 
     pub(crate) fn append_bytes_max(&self) -> usize {
-        APPEND_BYTES_MAX.min(usize::try_from(self.config.segment_bytes).unwrap_or(usize::MAX))
+        APPEND_BYTES_MAX.min(usize::try_from(self.config.full_segment_bytes()).unwrap_or(usize::MAX))
     }
 
     pub(crate) fn next_jobs(&mut self, now: Now, sync: bool, tasks: &mut Vec<Task>) {

@@ -21,6 +21,7 @@ mod lifecycle;
 mod lingering;
 mod placement;
 mod producers;
+mod retention;
 mod scrubbing;
 mod suspects;
 

@@ -721,6 +721,10 @@ impl JobContext {
         for name in &removed {
             recovery::remove_segment(&*self.disk, &self.dir, *name);
         }
+        // The log needs that time to decide on a split, and must not read it itself.
+        if let Some(oldest) = shared.segments().get(removed.len()) {
+            oldest.load_first_append_time(&*self.disk, &self.dir);
+        }
         Ok(MaintenanceDone::Retained { manifest, removed: removed.len() })
     }
 

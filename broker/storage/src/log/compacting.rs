@@ -1,4 +1,4 @@
-//! Schedules compactions and merges, and tracks the running one. `jobs/compact/` does the copying.
+//! Schedules compactions, merges and splits, and tracks the running one. `jobs/compact/` does the copying.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use quire_protocol::limits;
 
 use super::schedule::JobEffects;
 use super::schedule::state::DueJob;
-use super::{Log, MergeSettings};
+use super::{Log, MergeSettings, Split, SplitSettings};
 use crate::error::ReadError;
 use crate::jobs::{
     Compaction, CompactionOutput, Failure, FailureKind, HeldForRepairs, Job, Plan, SourceSegment, StepError,
@@ -59,7 +59,9 @@ pub(super) struct CompactionState {
     is_cancelled: bool,
     /// The copy that is due, with the settings at the time of the decision.
     wanted: Option<RewriteKind>,
+    /// The copy leaves its frames unchanged, as a merge or a split does.
     pub(super) is_merge: bool,
+    pub(super) last_split: Option<Split>,
     /// Segments that left the manifest and whose files still exist.
     replaced: Vec<SegmentName>,
     decided_at: Timestamp,
@@ -100,6 +102,7 @@ impl CompactionState {
 enum RewriteKind {
     Compaction(CompactionSettings),
     Merge(MergeSettings),
+    Split(SplitSettings),
 }
 
 /// The leading sealed segments that may be compacted.
@@ -165,6 +168,17 @@ impl Log {
         }
     }
 
+    /// Schedules splitting the oldest segment, if it keeps records long after their retention has ended. A split works like
+    /// [`Log::merge`]. Returns whether it was scheduled.
+    pub fn split(&mut self, now: Timestamp, settings: &SplitSettings) -> bool {
+        let settled = self.count_sealed_below(self.last_stable_offset().min(self.durable.next_offset));
+        let is_due = self.may_start_rewrite(now) && self.due_split(settings, settled).is_some();
+        if is_due {
+            self.schedule_rewrite(RewriteKind::Split(*settings), 1, now);
+        }
+        is_due
+    }
+
     fn may_start_rewrite(&self, now: Timestamp) -> bool {
         let is_damaged = self.is_corrupt() || self.repairs.has_damage();
         !(self.is_poisoned() || is_damaged || self.is_truncating() || self.is_compacting())
@@ -174,7 +188,7 @@ impl Log {
     /// Schedules a copy of segments among the first `count`.
     fn schedule_rewrite(&mut self, wanted: RewriteKind, count: usize, now: Timestamp) {
         self.compacting.wanted = Some(wanted);
-        self.compacting.is_merge = matches!(wanted, RewriteKind::Merge(_));
+        self.compacting.is_merge = matches!(wanted, RewriteKind::Merge(_) | RewriteKind::Split(_));
         self.compacting.decided_at = now;
         self.compacting.postponed_until = None;
         let last = self.manifest.segments[count - 1].sealed;
@@ -401,17 +415,28 @@ impl Log {
         }
         match wanted {
             RewriteKind::Compaction(settings) => self.plan_compaction(now, &settings),
-            RewriteKind::Merge(settings) => self.plan_merge(now, &settings),
+            RewriteKind::Merge(settings) => {
+                let run = settings.choose_segments(
+                    &self.manifest,
+                    self.count_sealed_below(self.compactable_end()),
+                    now,
+                )?;
+                Some(self.plan_copy(now, run, None))
+            }
+            RewriteKind::Split(settings) => {
+                let split = self.due_split(&settings, self.count_sealed_below(self.compactable_end()))?;
+                Some(self.plan_copy(now, 0..1, Some(split)))
+            }
         }
     }
 
-    fn plan_merge(&self, now: Timestamp, settings: &MergeSettings) -> Option<Plan> {
-        let run =
-            settings.choose_segments(&self.manifest, self.count_sealed_below(self.compactable_end()), now)?;
-        Some(Plan {
+    /// Plans a merge of the segments in `run`, or their split.
+    fn plan_copy(&self, now: Timestamp, run: Range<usize>, split: Option<Split>) -> Plan {
+        Plan {
             shared: Arc::clone(&self.shared),
             floor: self.options.floor.clone(),
             is_merge: true,
+            split,
             compacted: if self.manifest.segments[run.start].is_compacted { run.len() } else { 0 },
             sources: self.source_segments(run),
             log_start: self.start_offset(),
@@ -425,7 +450,7 @@ impl Log {
             segment_bytes: limits::SEGMENT_BYTES_MAX,
             span_ms_max: None,
             index_interval: self.options.index_interval_bytes,
-        })
+        }
     }
 
     fn source_segments(&self, range: Range<usize>) -> Vec<SourceSegment> {
@@ -453,6 +478,7 @@ impl Log {
             shared: Arc::clone(&self.shared),
             floor: self.options.floor.clone(),
             is_merge: false,
+            split: None,
             compacted: eligible.compacted.min(sources.len()),
             sources,
             log_start: self.start_offset(),
@@ -510,6 +536,11 @@ impl Log {
             return None;
         }
         self.compacting.tombstones_gone_to = self.tombstones_removed_to().max(written.tombstones_gone_to);
+        self.compacting.last_split = written.split.or(self.compacting.last_split);
+        if written.dropped.is_some() {
+            // The checkpoint stores the highest timestamp of the dropped frames.
+            self.maintenance.due.insert(DueJob::Checkpoint);
+        }
         let mut manifest = self.manifest.clone();
         if !written.is_merge {
             self.compacting.has_waiting_markers = written.has_waiting_markers;
@@ -524,22 +555,27 @@ impl Log {
         self.removals.raise(written.removed_to);
         let removals = self.removals.start_store(&manifest, self.durable.next_offset);
         let (size_limit, interval) = (self.options.segment_bytes, self.options.index_interval_bytes);
-        let segment = |entry: &SegmentEntry| {
+        let segment = |(entry, first_append_time): (&SegmentEntry, &Timestamp)| {
             let extent = Extent::of(&entry.sealed.expect("it was written to its end"));
             let limit = size_limit.max(extent.position);
             let segment = Segment::for_existing_file(entry.name, limit, interval, extent, None);
-            if written.is_merge {
+            segment.set_first_append_time(*first_append_time);
+            if written.split.is_some() {
+                segment.inherit_age_as_part(&self.shared.segments()[first]);
+            } else if written.is_merge {
                 segment.inherit_age(&self.shared.segments()[first..first + count]);
             }
             Arc::new(segment)
         };
+        assert_eq!(written.entries.len(), written.first_append_times.len());
         Some(SwapWork {
             shared: Arc::clone(&self.shared),
             manifest,
             removals,
-            segments: written.entries.iter().map(segment).collect(),
+            segments: written.entries.iter().zip(&written.first_append_times).map(segment).collect(),
             first,
             replaced: written.sources,
+            dropped: written.dropped,
         })
     }
 

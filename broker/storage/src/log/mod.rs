@@ -18,6 +18,7 @@ mod repairing;
 mod replica;
 mod salvaging;
 mod schedule;
+mod splitting;
 mod transactions;
 
 use std::io::{self, IoSlice};
@@ -64,6 +65,8 @@ pub use compacting::CompactionSettings;
 pub use merging::MergeSettings;
 pub use repairing::RepairEvent;
 pub use schedule::{JobEffects, JobOptions};
+pub(crate) use splitting::Split;
+pub use splitting::{AgeLimit, SizeLimit, SplitSettings};
 
 /// After a full disk, the log is writable again once this many bytes (at most a segment) are allocated.
 const WRITABLE_BYTES_MIN: u64 = 1024 * 1024;

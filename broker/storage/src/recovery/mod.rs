@@ -26,12 +26,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quire_protocol::frame::{self, Chain, FrameHeader, FrameSeed};
+use quire_protocol::frame::{Chain, FrameSeed};
 use quire_protocol::ids::{LeaderEpoch, Offset, Timestamp, TopicPartition};
 
 use crate::aside::{self, SetAsideFiles};
 use crate::checkpoint::{self, Checkpoint};
-use crate::disk::{Disk, DiskFile, OpenMode};
+use crate::disk::{Disk, DiskFile};
 use crate::epochs::EpochCache;
 use crate::error::OpenError;
 use crate::frames::FrameSource;
@@ -431,26 +431,15 @@ impl OpenContext<'_> {
             && manifest.segments.iter().all(|it| is_hole(it) || self.has_file(&segment_file_name(it.name)))
     }
 
-    /// Loads the times for the active segment (for retention) and for the first dirty one (for compaction).
+    /// Loads the times for the oldest and the active segment (for retention), and for the first dirty one (for compaction).
     fn load_first_append_times(&self, recovered: &RecoveredLog) {
         let compacted = recovered.manifest.segments.iter().take_while(|entry| entry.is_compacted).count();
         let segments = recovered.shared.segments();
         let dirty = segments.iter().skip(compacted).find(|segment| !segment.is_empty());
         let active = recovered.active.as_ref().map(|active| &active.segment);
-        for segment in dirty.into_iter().chain(active.filter(|active| !active.is_empty())) {
-            if let Some(time) = self.first_append_time(segment) {
-                segment.set_first_append_time(time);
-            }
+        for segment in [segments.first(), dirty, active].into_iter().flatten() {
+            segment.load_first_append_time(&*self.disk, &self.dir);
         }
-    }
-
-    /// Reads the first frame's append time. Damage is ignored here and left to readers.
-    fn first_append_time(&self, segment: &Segment) -> Option<Timestamp> {
-        let path = self.dir.join(segment_file_name(segment.name()));
-        let file = self.disk.open(&path, OpenMode::Read).ok()?;
-        let mut header = [0; frame::HEADER_LEN];
-        file.read_exact_at(0, &mut header).ok()?;
-        FrameHeader::parse(&header).ok().map(|header| header.append_time)
     }
 
     fn has_file(&self, name: &str) -> bool {

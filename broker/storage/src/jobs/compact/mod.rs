@@ -22,12 +22,14 @@
 mod keys;
 mod merge;
 mod producers;
+mod split;
 mod transactions;
 
 use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quire_protocol::archive::DeletedTimes;
 use quire_protocol::batch::{self, BatchHeader, Compactable, Marker, RecordKey};
 use quire_protocol::frame::{self, Chain, FrameHeader};
 use quire_protocol::ids::{LeaderEpoch, Offset, Timestamp};
@@ -38,6 +40,7 @@ use crate::disk::OpenMode;
 use crate::error::ReadError;
 use crate::floor::SpaceFloor;
 use crate::frames::{FrameCursor, WalkError};
+use crate::log::Split;
 use crate::manifest::{SealedBounds, SegmentEntry, SegmentName};
 use crate::output::{OutputOptions, SegmentWriter};
 use crate::reader::LogReader;
@@ -58,7 +61,10 @@ const READ_CHUNK_BYTES: u64 = 1024 * 1024;
 pub(crate) struct Plan {
     pub(crate) shared: Arc<SharedLog>,
     pub(crate) floor: Option<SpaceFloor>,
+    /// Frames are copied unchanged.
     pub(crate) is_merge: bool,
+    /// Makes a merge divide its one source.
+    pub(crate) split: Option<Split>,
     /// For a compaction, the log's first segments, the last not empty. For a merge, any adjacent ones.
     pub(crate) sources: Vec<SourceSegment>,
     /// How many of the source segments were compacted before.
@@ -101,6 +107,10 @@ pub(crate) struct Compaction {
     /// `None` while the offset map is built; then the number of sources to rewrite.
     covered: Option<usize>,
     outputs: SegmentWriter,
+    /// A split has passed the expired frames.
+    is_past_expired: bool,
+    /// The frames before the log start that a split has left out.
+    dropped: Option<DeletedTimes>,
     /// The earliest delete horizon of the tombstones and markers that are kept.
     next_horizon: Option<Timestamp>,
     /// The end of the last batch whose expired tombstones were removed. Removing a marker raises it to all that is compacted.
@@ -145,8 +155,12 @@ pub(crate) enum StepOutcome {
 #[derive(Debug)]
 pub(crate) struct CompactionOutput {
     pub(crate) is_merge: bool,
+    pub(crate) split: Option<Split>,
     pub(crate) sources: Vec<SegmentName>,
     pub(crate) entries: Vec<SegmentEntry>,
+    /// The append time of each entry's first frame.
+    pub(crate) first_append_times: Vec<Timestamp>,
+    pub(crate) dropped: Option<DeletedTimes>,
     pub(crate) next_horizon: Option<Timestamp>,
     pub(crate) tombstones_gone_to: Offset,
     pub(crate) removed_to: Offset,
@@ -191,6 +205,8 @@ impl Compaction {
             mapped_to: Offset::ZERO,
             covered: None,
             outputs,
+            is_past_expired: false,
+            dropped: None,
             next_horizon: None,
             tombstones_gone_to: Offset::ZERO,
             removed_to: Offset::ZERO,
@@ -242,15 +258,20 @@ impl Compaction {
     }
 
     fn into_output(mut self) -> CompactionOutput {
-        if self.plan.is_merge {
+        if self.plan.split.is_some() {
+            self.set_times_of_parts();
+        } else if self.plan.is_merge {
             self.set_merged_time();
         }
         let covered = &self.plan.sources[..self.covered.expect("it was written")];
         let sources = covered.iter().map(|source| source.segment.name()).collect();
         CompactionOutput {
             is_merge: self.plan.is_merge,
+            split: self.plan.split,
             sources,
             entries: self.outputs.done,
+            first_append_times: self.outputs.first_append_times,
+            dropped: self.dropped,
             next_horizon: self.next_horizon,
             tombstones_gone_to: self.tombstones_gone_to,
             removed_to: self.removed_to,
@@ -360,6 +381,9 @@ impl Compaction {
         frame: Bytes,
         is_last: bool,
     ) -> Result<bool, StepError> {
+        if let Some(split) = self.plan.split {
+            return self.copy_to_part(&split, header, frame).map_err(StepError::Failed);
+        }
         if self.plan.is_merge {
             return self.copy_frame(header, frame).map_err(StepError::Failed);
         }
@@ -569,11 +593,13 @@ pub(crate) struct SwapWork {
     pub(crate) first: usize,
     /// The replaced segments. A separate job deletes their files, so that appends do not wait for it.
     pub(crate) replaced: Vec<SegmentName>,
+    /// The frames before the log start that the new segments lack.
+    pub(crate) dropped: Option<DeletedTimes>,
 }
 
 impl super::JobContext {
     pub(super) fn swap_segments(&self, work: SwapWork) -> Result<super::MaintenanceDone, Failure> {
-        let SwapWork { shared, manifest, removals, segments, first, replaced } = work;
+        let SwapWork { shared, manifest, removals, segments, first, replaced, dropped } = work;
         if let Err(failure) = self.store_removals(removals).and_then(|()| self.replace_manifest(&manifest)) {
             if failure.kind != FailureKind::Fatal {
                 for segment in &segments {
@@ -581,6 +607,9 @@ impl super::JobContext {
                 }
             }
             return Err(failure);
+        }
+        if let Some(dropped) = dropped {
+            shared.add_deleted_times(dropped);
         }
         // Before any file is deleted, so that a reader that misses one finds its replacement.
         shared.swap_segments(first..first + replaced.len(), segments);
