@@ -29,6 +29,7 @@
 //!
 //! Items that these pages do not show are not a stable API. They are public for the `quire` binary and the tests.
 #![forbid(unsafe_code)]
+#![warn(missing_docs)]
 
 #[doc(hidden)]
 pub mod catalog;

@@ -129,6 +129,7 @@
 //! # Metadata
 //! Topics are created and changed with [`Client::admin`].
 #![forbid(unsafe_code)]
+#![warn(missing_docs)]
 
 mod admin;
 #[doc(hidden)]

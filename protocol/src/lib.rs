@@ -4,6 +4,7 @@
 //! it is stored and replicated, [`stream`] the messages on clients' streams, [`replicate`] those between
 //! brokers, and [`rpc`] the control messages. `FORMAT.md` specifies every byte.
 #![forbid(unsafe_code)]
+#![warn(missing_docs)]
 
 mod btree;
 

@@ -61,7 +61,6 @@ pub struct Catalog {
 /// An archived topic.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CatalogTopic {
-    /// The topic id.
     pub id: TopicId,
     /// The topic's name.
     pub name: Arc<str>,

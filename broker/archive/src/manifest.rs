@@ -84,7 +84,6 @@ stored!(Page { objects });
 pub struct Retired {
     /// The manifest's name and hash.
     pub manifest: ObjectRef,
-    /// Its generation.
     pub generation: u64,
     /// When it was written.
     pub written_at: Timestamp,

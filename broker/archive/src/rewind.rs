@@ -12,7 +12,6 @@ use crate::{ArchiveError, BLOCK_BYTES, Bucket, Manifest, ObjectBuilder, load_blo
 /// The change of one partition's head.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Rewind {
-    /// The partition.
     pub partition: TopicPartition,
     /// Its current leader epoch.
     pub leader_epoch: LeaderEpoch,

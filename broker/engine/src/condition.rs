@@ -34,7 +34,6 @@ pub struct ConditionChecker {
 pub struct LogBounds {
     /// The log start offset.
     pub start: Offset,
-    /// The high watermark.
     pub high_watermark: Offset,
     /// The log end offset.
     pub end: Offset,

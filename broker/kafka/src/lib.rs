@@ -11,10 +11,6 @@
 //!
 //! The crate is internal to the broker and to `quire bench`, and any release may change it.
 #![forbid(unsafe_code)]
-#![allow(
-    missing_docs,
-    reason = "only the broker and the benchmark use these items, and most have the names of Kafka's protocol"
-)]
 
 mod client;
 mod login;

@@ -25,7 +25,6 @@ pub type Result<T, E = RequestError> = std::result::Result<T, E>;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{code}: {message}")]
 pub struct RequestError {
-    /// The error code.
     pub code: ErrorCode,
     /// The error message.
     pub message: Sentence,

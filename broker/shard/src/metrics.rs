@@ -7,7 +7,6 @@ use quire_storage::disk::OsDisk;
 
 /// The metrics of shards and their flushers.
 #[derive(Debug)]
-#[allow(missing_docs, reason = "the broker has a help text for each metric")]
 pub struct ShardMetrics {
     pub appended_records: Counter,
     pub appended_bytes: Counter,

@@ -24,7 +24,6 @@ const FORMAT: Format =
 /// The start of one leader epoch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct EpochStart {
-    /// The leader epoch.
     pub epoch: LeaderEpoch,
     /// The first offset that was, or would have been, written in this leader epoch.
     pub start_offset: Offset,

@@ -25,6 +25,7 @@
 //! validit = { debug-assertions = false }
 //! ```
 #![forbid(unsafe_code)]
+#![warn(missing_docs)]
 
 mod broker_thread;
 

@@ -308,7 +308,6 @@ pub struct Latency {
     pub count: u64,
     /// The minimum.
     pub min_us: f64,
-    /// The mean.
     pub mean_us: f64,
     /// The median.
     pub p50_us: f64,

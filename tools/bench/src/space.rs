@@ -15,7 +15,6 @@ const RECORD_OVERHEAD_BYTES: f64 = 160.0;
 /// The file system of a broker's logs.
 #[derive(Debug, Clone, Copy)]
 pub struct DiskSpace {
-    /// Its size.
     pub size_bytes: u64,
     /// How much the broker can still write.
     pub free_bytes: u64,

@@ -35,7 +35,6 @@ pub struct ClusterChoice {
 /// A value of `--transport`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 // Comments on the variants would turn every command's help into the long form.
-#[allow(missing_docs)]
 pub enum TransportChoice {
     Auto,
     Tcp,

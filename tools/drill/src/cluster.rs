@@ -41,7 +41,6 @@ pub enum ClusterError {
     /// A system call failed.
     #[error("broker {broker}: {what}: {source}")]
     System {
-        /// The broker.
         broker: BrokerId,
         /// The operation that failed.
         what: &'static str,
@@ -51,7 +50,6 @@ pub enum ClusterError {
     /// The broker exited unexpectedly, or with a failure status.
     #[error("broker {broker} ended with {status}; its log ends:\n{log}")]
     Ended {
-        /// The broker.
         broker: BrokerId,
         /// The broker's exit status.
         status: ExitStatus,
@@ -61,7 +59,6 @@ pub enum ClusterError {
     /// The broker did not become ready, or did not exit, in time.
     #[error("broker {broker} did not {what} within {after:?}; its log ends:\n{log}")]
     TimedOut {
-        /// The broker.
         broker: BrokerId,
         /// The awaited event.
         what: &'static str,
@@ -85,7 +82,6 @@ pub struct NodeSetup {
     pub binary: PathBuf,
     /// The folder for its data, configuration and log, which are named after its id.
     pub folder: PathBuf,
-    /// The broker id.
     pub id: BrokerId,
     /// The seed of a relay between clients and this broker; `None` for no relay.
     pub relay: Option<u64>,

@@ -49,21 +49,18 @@ impl Scenario {
 pub enum Fault {
     /// SIGKILL to a partition's leader, which is restarted later.
     KillLeader {
-        /// The partition.
         partition: u32,
         /// How long the broker stays down.
         downtime: Duration,
     },
     /// SIGSTOP to a partition's leader.
     PauseLeader {
-        /// The partition.
         partition: u32,
         /// How long the broker stays suspended.
         downtime: Duration,
     },
     /// All traffic between clients and a partition's leader is dropped.
     Partition {
-        /// The partition.
         partition: u32,
         /// How long the link stays cut.
         downtime: Duration,
@@ -86,7 +83,6 @@ pub enum Fault {
 pub struct Step {
     /// When the fault is injected, counted from the start of the drill.
     pub at: Duration,
-    /// The fault.
     pub fault: Fault,
 }
 

@@ -21,7 +21,6 @@ const FIRST_READER_PROCESS: u32 = 300;
 /// A topic's replica assignment.
 #[derive(Debug, Clone)]
 pub struct ReplicaAssignment {
-    /// The topic.
     pub topic: TopicId,
     /// The brokers that hold each partition.
     pub partitions: Vec<(PartitionIndex, Vec<BrokerId>)>,
@@ -33,21 +32,14 @@ pub enum ReplicaError {
     /// The replica is missing, or an I/O error occurred.
     #[error("partition {partition} on broker {broker}: {source}")]
     Inspect {
-        /// The partition.
         partition: PartitionIndex,
-        /// The broker.
         broker: BrokerId,
         /// The underlying error that caused the failure.
         source: InspectError,
     },
     /// The broker did not shut down cleanly.
     #[error("partition {partition} on broker {broker} was not closed cleanly")]
-    NotClosed {
-        /// The partition.
-        partition: PartitionIndex,
-        /// The broker.
-        broker: BrokerId,
-    },
+    NotClosed { partition: PartitionIndex, broker: BrokerId },
 }
 
 impl ReplicaAssignment {

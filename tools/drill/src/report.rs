@@ -19,7 +19,6 @@ use super::slow_disk::Relief;
 pub struct Report {
     /// The flags that reproduce the drill.
     pub repro_flags: String,
-    /// The seed.
     pub seed: u32,
     /// The number of brokers that the drill started.
     pub brokers: u32,

@@ -41,7 +41,6 @@ pub enum LineFormat {
 pub struct InputRecord {
     /// The line number, from 1.
     pub line: u64,
-    /// The record.
     pub record: Record,
     /// The partition that the line names, if the format keeps it.
     pub partition: Option<u32>,

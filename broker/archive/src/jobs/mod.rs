@@ -27,7 +27,6 @@ pub struct JobContext<'a> {
     pub bucket: &'a dyn Bucket,
     /// The id of this cluster.
     pub cluster: &'a str,
-    /// The partition.
     pub partition: TopicPartition,
     /// The epoch in which this broker leads.
     pub leader_epoch: LeaderEpoch,

@@ -67,7 +67,6 @@ pub enum Input {
         proposal: ProposalId,
         /// This node's clock.
         now: Timestamp,
-        /// The request.
         request: Request,
     },
     /// Raft rejected an entry without appending it: it is in no log and never will be.

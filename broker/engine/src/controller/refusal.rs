@@ -52,10 +52,7 @@ pub enum Refusal {
          turn the index off first: {}",
         command!("topic alter {} --config key.index.enable=false", topic)
     )]
-    PartitionsWithKeyIndex {
-        /// The topic.
-        topic: Arc<str>,
-    },
+    PartitionsWithKeyIndex { topic: Arc<str> },
     /// Records of a lost cluster that do not fit this one.
     #[error("{why}")]
     Restore {
@@ -65,7 +62,6 @@ pub enum Refusal {
     /// A change that the topic's mirror does not allow, or a topic that cannot become a mirror.
     #[error("topic \"{topic}\" {why}")]
     Mirror {
-        /// The topic.
         topic: Arc<str>,
         /// The rest of the sentence.
         why: Sentence,
@@ -77,11 +73,9 @@ pub enum Refusal {
         command!("topic delete {} --purge --if-exists", id)
     )]
     BrokerHasDeletedTopic {
-        /// The broker.
         broker: BrokerId,
         /// The name that the topic had.
         topic: Arc<str>,
-        /// The topic's id.
         id: TopicId,
     },
     /// A request that would delete records of a protected topic.
@@ -90,23 +84,16 @@ pub enum Refusal {
         command!("topic alter {} --config deletion.protection.enable=false", topic)
     )]
     Protected {
-        /// The topic.
         topic: Arc<str>,
         /// The refused change.
         what: &'static str,
     },
     /// Another topic has the name of a group's retry topic.
     #[error("topic \"{topic}\" has another purpose, but group {group:?} needs its name for retries")]
-    RetryTopicTaken {
-        /// The topic.
-        topic: Arc<str>,
-        /// The group.
-        group: String,
-    },
+    RetryTopicTaken { topic: Arc<str>, group: String },
     /// Settings that the topic's archive does not allow.
     #[error("topic \"{topic}\" {why}")]
     ArchiveSettings {
-        /// The topic.
         topic: Arc<str>,
         /// The rest of the sentence.
         why: String,
@@ -175,16 +162,12 @@ pub enum Refusal {
          new data directory and a new token ('{}')",
         command!("cluster token")
     )]
-    BrokerRemoved {
-        /// The broker.
-        broker: BrokerId,
-    },
+    BrokerRemoved { broker: BrokerId },
     /// A broker that cannot read what the cluster has stored.
     #[error(
         "the cluster uses feature level {needed}, which the version of broker {broker} cannot read: upgrade the broker"
     )]
     LevelTooLow {
-        /// The broker.
         broker: BrokerId,
         /// The cluster's level.
         needed: Level,
@@ -201,17 +184,13 @@ pub enum Refusal {
     },
     /// A registration without an incarnation id, which cannot be distinguished from a retry.
     #[error("broker {broker} registers without an incarnation")]
-    NoIncarnation {
-        /// The broker.
-        broker: BrokerId,
-    },
+    NoIncarnation { broker: BrokerId },
     /// Another process of the broker is alive.
     #[error(
         "broker {broker} already runs at {address}, with this data directory or a copy of it: stop that process first; to try \
          out a copy, start it where it reaches no broker of the cluster"
     )]
     ServedElsewhere {
-        /// The broker.
         broker: BrokerId,
         /// The client address of the broker process that is already running.
         address: String,
@@ -225,7 +204,6 @@ pub enum Refusal {
     /// A request with an outdated broker epoch.
     #[error("broker {broker} is registered with epoch {have}, not with {given}: it has started again since")]
     StaleBrokerEpoch {
-        /// The broker.
         broker: BrokerId,
         /// The current epoch.
         have: u64,
@@ -237,7 +215,6 @@ pub enum Refusal {
         "broker {broker} is registered with epoch {epoch}, and the request replaces another registration"
     )]
     OtherRegistration {
-        /// The broker.
         broker: BrokerId,
         /// The current epoch.
         epoch: u64,
@@ -249,7 +226,6 @@ pub enum Refusal {
         command!("cluster rebalance --without {} --execute", broker)
     )]
     BrokerInUse {
-        /// The broker.
         broker: BrokerId,
         /// How many replicas the broker still holds.
         replicas: u32,
@@ -260,7 +236,6 @@ pub enum Refusal {
     /// No such partition.
     #[error("topic \"{topic}\" has partitions 0 to {last}, not {given}")]
     UnknownPartition {
-        /// The topic.
         topic: Arc<str>,
         /// The index of the topic's last partition.
         last: u32,
@@ -270,7 +245,6 @@ pub enum Refusal {
     /// The request comes from a broker that is not the leader.
     #[error("broker {given} does not lead partition {partition}{}", leader.map(|id| format!(", broker {id} does")).unwrap_or_default())]
     NotLeader {
-        /// The partition.
         partition: TopicPartition,
         /// The broker that sent the request.
         given: BrokerId,
@@ -280,7 +254,6 @@ pub enum Refusal {
     /// The request has another leader epoch than the partition.
     #[error("partition {partition} is in leader epoch {have}, not in {given}")]
     LeaderEpoch {
-        /// The partition.
         partition: TopicPartition,
         /// The current epoch.
         have: LeaderEpoch,
@@ -290,7 +263,6 @@ pub enum Refusal {
     /// The request has another partition epoch than the partition.
     #[error("partition {partition} is in partition epoch {have}, not in {given}: it changed meanwhile")]
     PartitionEpoch {
-        /// The partition.
         partition: TopicPartition,
         /// The current epoch.
         have: u32,
@@ -300,9 +272,7 @@ pub enum Refusal {
     /// A broker that may not join the ISR.
     #[error("broker {broker} cannot be in sync with partition {partition}: {why}")]
     Ineligible {
-        /// The partition.
         partition: TopicPartition,
-        /// The broker.
         broker: BrokerId,
         /// Why the broker may not join the ISR.
         why: &'static str,
@@ -325,10 +295,7 @@ pub enum Refusal {
     },
     /// A replica named twice.
     #[error("broker {broker} is named twice; a broker holds one replica of a partition")]
-    ReplicaTwice {
-        /// The broker.
-        broker: BrokerId,
-    },
+    ReplicaTwice { broker: BrokerId },
     /// A manual assignment that does not match the partition count or the replica count.
     #[error("expected the replicas of {partitions} new partitions, {replicas} for each")]
     ChosenReplicas {
@@ -447,7 +414,6 @@ pub enum Refusal {
     /// A rejection received from the active controller on another broker.
     #[error("{sentence}")]
     Elsewhere {
-        /// The error code.
         code: ErrorCode,
         /// The error message.
         sentence: Sentence,

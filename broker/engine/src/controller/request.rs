@@ -29,21 +29,18 @@ pub enum Request {
     RegisterBroker(RegisterBroker),
     /// Fences a broker whose session expired or that is stopping. It stops leading and leaves all ISRs.
     FenceBroker {
-        /// The broker.
         broker: BrokerId,
         /// The epoch of the broker's registration.
         epoch: u64,
     },
     /// Unfences a live broker that has caught up with the metadata. Also ends draining or relief.
     UnfenceBroker {
-        /// The broker.
         broker: BrokerId,
         /// The epoch of the broker's registration.
         epoch: u64,
     },
     /// Moves a stopping broker's leaderships to other in-sync replicas. Repeated while any remain.
     DrainBroker {
-        /// The broker.
         broker: BrokerId,
         /// The epoch of the broker's registration.
         epoch: u64,
@@ -51,7 +48,6 @@ pub enum Request {
     /// Moves leaderships off a broker that is slow or cannot write records, until it is unfenced. Repeated while that
     /// lasts, because another replica may have become able to lead.
     RelieveBroker {
-        /// The broker.
         broker: BrokerId,
         /// The epoch of the broker's registration.
         epoch: u64,
@@ -59,14 +55,12 @@ pub enum Request {
     /// Relieves a broker that sends heartbeats, but that the controller cannot connect to. Its followers cannot either, so a replica
     /// that has left the ISR takes over too, if it has every committed record.
     ReplaceUnreachable {
-        /// The broker.
         broker: BrokerId,
         /// The epoch of the broker's registration.
         epoch: u64,
     },
     /// Makes a broker's drain outlast its restarts, or clears the broker's marks. Moves no leadership.
     KeepDrained {
-        /// The broker.
         broker: BrokerId,
         /// Whether the drain lasts.
         is_kept: bool,
@@ -79,7 +73,6 @@ pub enum Request {
     DismissEvents(BTreeSet<u64>),
     /// Sets or clears a broker's flag `is_slow`. Does not set it if the cluster cannot do without the broker.
     MarkSlow {
-        /// The broker.
         broker: BrokerId,
         /// The epoch of the broker's registration.
         epoch: u64,
@@ -87,10 +80,7 @@ pub enum Request {
         is_slow: bool,
     },
     /// Permanently removes a broker that holds no replicas.
-    RemoveBroker {
-        /// The broker.
-        broker: BrokerId,
-    },
+    RemoveBroker { broker: BrokerId },
     /// Changes a partition's ISR.
     ChangeInSync(ChangeInSync),
     /// Marks a replica as suspect: a disk sync failed, it is damaged, or it leads but lacks committed data.
@@ -99,7 +89,6 @@ pub enum Request {
         broker: BrokerId,
         /// The epoch of the broker's registration.
         epoch: u64,
-        /// The partition.
         partition: TopicPartition,
         /// The leader epoch if a follower reports its leader; `None` if the broker reports itself.
         leader_epoch: Option<LeaderEpoch>,
@@ -108,7 +97,6 @@ pub enum Request {
     },
     /// Allocates a block of producer ids to a broker.
     AllocateProducerIds {
-        /// The broker.
         broker: BrokerId,
         /// The epoch of the broker's registration.
         epoch: u64,
@@ -121,10 +109,7 @@ pub enum Request {
         partitions: Vec<TopicPartition>,
     },
     /// Runs an unclean election. Intact replicas are preferred to suspect ones.
-    ElectUnclean {
-        /// The partition.
-        partition: TopicPartition,
-    },
+    ElectUnclean { partition: TopicPartition },
     /// Elects the replica that [`super::partitions::election::plan_unclean_election`] has chosen. Its log is the partition from here on.
     ElectReplica {
         /// A partition without a leader, or with one damaged replica.
@@ -140,7 +125,6 @@ pub enum Request {
     AlterTopic(AlterTopic),
     /// Create a topic with a manual replica assignment.
     CreateTopicOn {
-        /// The topic.
         topic: CreateTopic,
         /// The replicas of each partition, the preferred leader first.
         replicas: Vec<Vec<BrokerId>>,
@@ -176,17 +160,10 @@ pub enum Request {
     /// Soft-deletes, undeletes or erases topics.
     Deletion(DeletionRequest),
     /// Confirms that a broker has removed its logs of a deleted topic.
-    ConfirmTopicDeletion {
-        /// The topic.
-        id: TopicId,
-        /// The broker.
-        broker: BrokerId,
-    },
+    ConfirmTopicDeletion { id: TopicId, broker: BrokerId },
     /// Reports which partition logs of a topic a broker has on disk.
     HoldTopic {
-        /// The topic.
         id: TopicId,
-        /// The broker.
         broker: BrokerId,
         /// Covers the broker's replicas among the partitions below this index.
         partitions: u32,
@@ -205,7 +182,6 @@ pub enum Request {
     CommitArchiveHeads(Vec<HeadProposal>),
     /// Raises the start of a partition's head. It changes nothing if the topic is not archived.
     TrimArchive {
-        /// The partition.
         partition: TopicPartition,
         /// The epoch in which the sender leads.
         leader_epoch: LeaderEpoch,
@@ -215,7 +191,6 @@ pub enum Request {
     /// Announces that the local retention is about to delete archived records. It changes nothing if the topic needs them on disk, so
     /// the proposer reads the outcome in the image.
     AnnounceLocalStart {
-        /// The partition.
         partition: TopicPartition,
         /// The first offset that stays on disk.
         start: Offset,
@@ -249,14 +224,12 @@ pub enum Request {
     ChangeGroupConfig(ChangeGroupConfig),
     /// Creates a group's dead-letter topic if it is missing, and lets only the readers of an origin read it.
     PrepareDeadLetters {
-        /// The group.
         group: String,
         /// The topic of the rejected records.
         origin: String,
     },
     /// Creates a group's retry topic if it is missing, and lets only the readers of these origins read it.
     PrepareRetries {
-        /// The group.
         group: String,
         /// The topics whose records the retries have.
         origins: Vec<String>,
@@ -303,7 +276,6 @@ pub enum Request {
 pub struct RegisterBroker {
     /// The cluster that the broker belongs to, or creates.
     pub cluster_id: String,
-    /// The broker id.
     pub broker: BrokerId,
     /// A random, non-zero id of this process. A retry with the same one gets the same response.
     pub incarnation: [u8; 16],
@@ -342,7 +314,6 @@ pub struct RegisterBroker {
 /// A leader's proposed ISR.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ChangeInSync {
-    /// The partition.
     pub partition: TopicPartition,
     /// The leader that sends the request.
     pub leader: BrokerId,
@@ -359,7 +330,6 @@ pub struct ChangeInSync {
 /// A request to reassign a partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Reassign {
-    /// The partition.
     pub partition: TopicPartition,
     /// The target replicas, preferred leader first; `None` cancels the ongoing reassignment.
     pub replicas: Option<Vec<BrokerId>>,
@@ -421,12 +391,7 @@ pub enum Response {
     ///
     /// It may be ahead of the receiver's image. Its ISR is consistent only with the `min.insync.replicas` of
     /// an image that is at least as recent.
-    Partition {
-        /// The partition's id.
-        id: TopicPartition,
-        /// The partition's state.
-        state: Arc<Partition>,
-    },
+    Partition { id: TopicPartition, state: Arc<Partition> },
     /// How many leaders changed.
     Elected {
         /// Partitions that are led by their preferred leader now and were not.

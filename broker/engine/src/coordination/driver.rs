@@ -13,7 +13,6 @@ use crate::Random;
 /// The state of a partition that this broker leads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Leadership {
-    /// The leader epoch.
     pub leader_epoch: LeaderEpoch,
     /// Whether enough replicas are in sync for a commit.
     pub has_enough_replicas: bool,
@@ -69,7 +68,6 @@ impl<M: StateMachine> Driver<M> {
         Driver { coordinator: Coordinator::new(machine), leadership: None, load: None }
     }
 
-    /// Returns the coordinator.
     pub fn coordinator(&self) -> &Coordinator<M> {
         &self.coordinator
     }

@@ -150,7 +150,6 @@ pub enum Input<Request, Topics> {
     Request {
         /// Identifies the request in the response.
         id: RequestId,
-        /// The request.
         request: Request,
     },
     /// An append is committed, or the leadership is confirmed.

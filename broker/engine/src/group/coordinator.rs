@@ -69,7 +69,6 @@ pub enum Notice {
     Lost {
         /// The group id.
         group: Arc<str>,
-        /// The partition.
         partition: TopicPartition,
         /// The group's losses of that cause in the partition.
         loss: Loss,

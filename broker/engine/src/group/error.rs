@@ -51,7 +51,6 @@ pub enum CoordinatorError {
     /// No such member.
     #[error("group \"{group}\" has no member \"{member}\"")]
     UnknownMember {
-        /// The group.
         group: Arc<str>,
         /// The member's id.
         member: Arc<str>,
@@ -59,7 +58,6 @@ pub enum CoordinatorError {
     /// A request for a member comes from another principal than the one that it joined as.
     #[error("member \"{member}\" of group \"{group}\" belongs to another principal")]
     WrongPrincipal {
-        /// The group.
         group: Arc<str>,
         /// The member's id.
         member: Arc<str>,
@@ -103,14 +101,10 @@ pub enum CoordinatorError {
     },
     /// The classic group is rebalancing: the member must rejoin.
     #[error("group \"{group}\" is rebalancing; the member has to rejoin")]
-    Rebalancing {
-        /// The group.
-        group: Arc<str>,
-    },
+    Rebalancing { group: Arc<str> },
     /// The group's members use an incompatible protocol.
     #[error("group \"{group}\" has members of another protocol: {have}")]
     OtherProtocol {
-        /// The group.
         group: Arc<str>,
         /// The members' protocol.
         have: Arc<str>,
@@ -118,24 +112,19 @@ pub enum CoordinatorError {
     /// A request for consumer groups names a share group, or the reverse.
     #[error("group \"{group}\" is {}a share group; use another group id, or delete the group", if *is_share { "" } else { "not " })]
     WrongType {
-        /// The group.
         group: Arc<str>,
         /// Whether the existing group is a share group.
         is_share: bool,
     },
     /// A share partition has no state, and is not assigned to any member.
     #[error("the partition is not assigned to any member of share group \"{group}\"")]
-    NotSubscribed {
-        /// The group.
-        group: Arc<str>,
-    },
+    NotSubscribed { group: Arc<str> },
     /// The coordinator cannot take over the assignment of a classic group.
     #[error(
         "group \"{group}\" has members of the classic protocol that cannot share it with others: {why}; \
          stop them first, or use another group"
     )]
     NotConvertible {
-        /// The group.
         group: Arc<str>,
         /// The reason, as a clause.
         why: String,
@@ -143,7 +132,6 @@ pub enum CoordinatorError {
     /// The group's members cannot follow a pause or a live reset.
     #[error("group \"{group}\" cannot be paused or moved while it runs: {why}")]
     CannotHold {
-        /// The group.
         group: Arc<str>,
         /// The reason, as a clause.
         why: Sentence,
@@ -151,31 +139,23 @@ pub enum CoordinatorError {
     /// The request is only possible for a group without members.
     #[error("group \"{group}\" has {members} member{}", if *members == 1 { "" } else { "s" })]
     GroupNotEmpty {
-        /// The group.
         group: Arc<str>,
         /// The number of members.
         members: usize,
     },
     /// A group cannot be deleted while a transaction has offsets for it.
     #[error("an open transaction has offsets for group \"{group}\"; try again when it has ended")]
-    PendingOffsets {
-        /// The group.
-        group: Arc<str>,
-    },
+    PendingOffsets { group: Arc<str> },
     /// The transaction of a commit has already ended.
     #[error(
         "the transaction of producer {producer} ended before its offsets arrived; commit them in a new one"
     )]
-    TransactionEnded {
-        /// The producer.
-        producer: ProducerId,
-    },
+    TransactionEnded { producer: ProducerId },
     /// The producer of a transactional commit has a later epoch.
     #[error(
         "producer {producer} is in epoch {have}, not in {given}: its transaction has ended, or another producer has taken over"
     )]
     FencedProducer {
-        /// The producer.
         producer: ProducerId,
         /// The latest epoch that the group has seen.
         have: ProducerEpoch,

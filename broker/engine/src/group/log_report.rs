@@ -26,11 +26,9 @@ pub enum LogReport {
     Chosen(Vec<(TopicPartition, Offset, LogBounds)>),
     /// A consumer of the group reads from an offset after which the log lacks records.
     Read {
-        /// The partition.
         partition: TopicPartition,
         /// The consumer's position.
         from: Offset,
-        /// The log.
         log: LogBounds,
     },
     /// A member without a committed offset has started at the ends of these partitions, after offsets that the group needs.

@@ -22,13 +22,11 @@ const RECORD_BYTES: usize = 64;
 /// A group's offset for one partition that waits for the marker of a transaction.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UnstableOffset {
-    /// The group.
     pub group: Arc<str>,
     /// The partition that the group reads.
     pub partition: TopicPartition,
     /// The transaction's producer.
     pub producer: ProducerId,
-    /// The transaction's number.
     pub number: TransactionNumber,
 }
 

@@ -9,9 +9,7 @@ use super::Groups;
 /// The first record of a partition that a group has not finished.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReaderPosition {
-    /// The group.
     pub group: Arc<str>,
-    /// The partition.
     pub partition: TopicPartition,
     /// 0 for a group that subscribes to the topic and has no offset yet.
     pub offset: Offset,

@@ -31,7 +31,6 @@ pub enum Request {
     CheckMember {
         /// The group id.
         group: Arc<str>,
-        /// The member.
         sender: MemberRef,
     },
     /// A request of a classic member.
@@ -46,7 +45,6 @@ pub enum Request {
     WriteMarker {
         /// The group, which need not exist.
         group: Arc<str>,
-        /// The marker.
         marker: Marker,
     },
     /// Returns committed offsets.
@@ -84,18 +82,13 @@ pub enum Request {
     },
     /// Removes stored losses.
     DismissLosses {
-        /// The group.
         group: Arc<str>,
-        /// The partitions.
         partitions: Vec<TopicPartition>,
         /// Losses with a later time stay.
         until: Timestamp,
     },
     /// Deletes a group without members, with its offsets.
-    DeleteGroup {
-        /// The group.
-        group: Arc<str>,
-    },
+    DeleteGroup { group: Arc<str> },
 }
 
 /// A member's heartbeat, with its subscription and its partitions.
@@ -104,7 +97,6 @@ pub enum Request {
 /// subscription, assignor and `owned`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Heartbeat {
-    /// The group.
     pub group: Arc<str>,
     /// The member picks a new id per process and after each leave. If it is empty, the coordinator picks one.
     pub member: Arc<str>,
@@ -177,7 +169,6 @@ pub struct PatternMatches {
 /// New matches of a member's pattern, after topics or permissions have changed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Rematch {
-    /// The group.
     pub group: Arc<str>,
     /// The member id.
     pub member: Arc<str>,
@@ -235,7 +226,6 @@ pub struct TransactionalCommit {
 /// An offset to be committed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OffsetToCommit {
-    /// The partition.
     pub partition: TopicPartition,
     /// The next record to be processed.
     pub offset: Offset,
@@ -295,7 +285,6 @@ pub struct Fetcher {
 /// New offsets of a group without members. The group is created if it does not exist.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ResetOffsets {
-    /// The group.
     pub group: Arc<str>,
     /// The new offsets, which may be lower than the committed ones.
     pub offsets: Vec<OffsetToCommit>,
@@ -350,7 +339,6 @@ pub enum HoldAction {
 /// A group's offsets at a mirror's source. The group is created if it does not exist.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct CopyOffsets {
-    /// The group.
     pub group: Arc<str>,
     /// Whether it is a share group, whose offsets are start offsets.
     pub is_share: bool,
@@ -393,7 +381,6 @@ pub enum NotCopied {
 /// Committed offsets to be removed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DeleteOffsets {
-    /// The group.
     pub group: Arc<str>,
     /// The partitions. Those of topics that members subscribe to keep their offsets.
     pub partitions: Vec<TopicPartition>,
@@ -474,10 +461,7 @@ pub enum CommitOutcome {
     },
     /// A later offset is committed, and stays.
     #[error("offset {committed} is committed, which is later; a commit sets no offset back")]
-    Behind {
-        /// The committed offset.
-        committed: Offset,
-    },
+    Behind { committed: Offset },
     /// The member does not own the partition.
     #[error("the member does not own the partition")]
     NotOwned,

@@ -56,7 +56,6 @@ pub(super) enum Departure {
 pub struct AssignedPositions {
     /// The member's session timeout.
     pub session: Duration,
-    /// The partitions.
     pub partitions: Vec<(TopicPartition, StoredPosition)>,
 }
 

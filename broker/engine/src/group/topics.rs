@@ -21,7 +21,6 @@ pub type TopicNames = Arc<BTreeSet<Arc<str>>>;
 /// One topic.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Topic {
-    /// The topic's id.
     pub id: TopicId,
     /// The topic's name.
     pub name: Arc<str>,

@@ -10,7 +10,6 @@ use crate::mutant::{self, Mutant};
 /// A leader's log during a promotion.
 #[derive(Debug, Clone, Copy)]
 pub struct PromotedLog<'a> {
-    /// The partition.
     pub index: PartitionIndex,
     /// The local leader epoch.
     pub leader_epoch: LeaderEpoch,

@@ -20,7 +20,6 @@ pub struct CopyContext<'a> {
     pub is_wall_trusted: bool,
     /// The topic's name.
     pub topic: &'a str,
-    /// The partition's index.
     pub partition: PartitionIndex,
     /// The topic's settings, which stand for those of the source.
     pub config: &'a TopicConfig,

@@ -25,7 +25,6 @@ pub struct ProducerOwner(u64);
 /// The memory that one user must give up in one partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Eviction<P> {
-    /// The partition.
     pub partition: P,
     /// The user.
     pub owner: ProducerOwner,

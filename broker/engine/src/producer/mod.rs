@@ -129,9 +129,7 @@ pub enum SequenceError {
     /// The batch's producer has a later epoch.
     #[error("producer {producer} is in epoch {current} now, the batch is of epoch {found}")]
     Fenced {
-        /// The producer.
         producer: ProducerId,
-        /// The producer's epoch.
         current: ProducerEpoch,
         /// The batch's epoch.
         found: ProducerEpoch,
@@ -139,7 +137,6 @@ pub enum SequenceError {
     /// The producer is unknown, so the batch may be a duplicate.
     #[error("nothing is known of producer {producer}, whose batch begins with sequence {found}")]
     UnknownProducer {
-        /// The producer.
         producer: ProducerId,
         /// The batch's first sequence number.
         found: Sequence,
@@ -149,7 +146,6 @@ pub enum SequenceError {
         "whether producer {producer} appended the batch at or after offset {since} is no longer known: read the partition from there"
     )]
     AttemptForgotten {
-        /// The producer.
         producer: ProducerId,
         /// The lowest offset that the earlier attempt can have.
         since: Offset,
@@ -159,7 +155,6 @@ pub enum SequenceError {
         "sequence {expected} of producer {producer} was refused before ({why}), and comes before {found}"
     )]
     Postponed {
-        /// The producer.
         producer: ProducerId,
         /// The first sequence number of the earlier batch that failed.
         expected: Sequence,
@@ -171,7 +166,6 @@ pub enum SequenceError {
     /// Batches before the batch are missing.
     #[error("producer {producer} sent sequence {found} where {expected} comes next")]
     OutOfOrder {
-        /// The producer.
         producer: ProducerId,
         /// The next expected sequence number.
         expected: Sequence,
@@ -183,7 +177,6 @@ pub enum SequenceError {
         "sequence {found} of producer {producer} was appended before, and where is forgotten; {expected} comes next"
     )]
     Forgotten {
-        /// The producer.
         producer: ProducerId,
         /// The next expected sequence number.
         expected: Sequence,
@@ -194,16 +187,12 @@ pub enum SequenceError {
     #[error(
         "the coordinator has not confirmed that producer {producer} has a transaction with this partition; try again"
     )]
-    NotEnlisted {
-        /// The producer.
-        producer: ProducerId,
-    },
+    NotEnlisted { producer: ProducerId },
     /// The transaction's marker arrived before the batch.
     #[error(
         "transaction {number} of producer {producer} ended before the batch arrived; abort it, and begin another"
     )]
     TransactionEnded {
-        /// The producer.
         producer: ProducerId,
         /// The transaction for which the batch was enlisted.
         number: TransactionNumber,
@@ -214,23 +203,16 @@ pub enum SequenceError {
          which discards those records too, and begin another"
     )]
     MarkerLost {
-        /// The producer.
         producer: ProducerId,
         /// The first offset of the earlier transaction.
         since: Offset,
     },
     /// The batch is not transactional, but its producer has an open transaction.
     #[error("producer {producer} has an open transaction, and must end it before it writes outside one")]
-    TransactionOpen {
-        /// The producer.
-        producer: ProducerId,
-    },
+    TransactionOpen { producer: ProducerId },
     /// The batch would open one transaction too many.
     #[error("the partition has {limit} open transactions, which is the limit; try again when one has ended")]
-    TooManyTransactions {
-        /// The limit.
-        limit: usize,
-    },
+    TooManyTransactions { limit: usize },
 }
 
 /// The validity of the producer state after a truncation.
@@ -246,9 +228,7 @@ pub enum TruncationOutcome {
 /// A producer as operators see it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ProducerDescription {
-    /// The producer.
     pub id: ProducerId,
-    /// The producer's epoch.
     pub epoch: ProducerEpoch,
     /// The sequence number of its last record; `None` if it has none in this epoch, or a truncation removed its remembered batches.
     pub last_sequence: Option<Sequence>,

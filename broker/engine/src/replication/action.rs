@@ -80,7 +80,6 @@ impl FollowRejection {
 pub struct IsrProposal {
     /// Distinguishes the proposal from the leader's other proposals.
     pub number: u64,
-    /// The leader epoch.
     pub leader_epoch: LeaderEpoch,
     /// The partition epoch that the proposal expects.
     pub partition_epoch: u32,
@@ -135,7 +134,6 @@ pub enum FollowerAction {
         leader_epoch: LeaderEpoch,
         /// The part of the log that the leader may have too.
         shared: EpochEnd,
-        /// The log start offset.
         log_start: Offset,
     },
     /// Truncate the log, and all state derived from it, at this offset or at the frame boundary before it.

@@ -8,7 +8,6 @@ use quire_protocol::{BrokerId, LeaderEpoch, Offset};
 /// A broker's request to follow.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FollowRequest {
-    /// The follower's id.
     pub follower: BrokerId,
     /// The follower's broker epoch.
     pub broker_epoch: u64,
@@ -25,7 +24,6 @@ pub struct FollowRequest {
 /// The end offset of a leader epoch in a log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct EpochEnd {
-    /// The leader epoch.
     pub epoch: LeaderEpoch,
     /// The offset after the leader epoch's last record.
     pub end: Offset,

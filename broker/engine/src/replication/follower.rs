@@ -42,7 +42,6 @@ pub struct FollowerStart {
     pub last_epoch: Option<LeaderEpoch>,
     /// The topic's sync policy, which decides whether a batch must be on disk to count as replicated.
     pub sync: Sync,
-    /// The log start offset.
     pub log_start: Offset,
     /// The last known high watermark.
     pub high_watermark: Offset,

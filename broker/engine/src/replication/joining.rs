@@ -23,7 +23,6 @@ pub struct Join {
     pub log_end: Offset,
     /// Whether the follower has records whose marker lies beyond its log end.
     pub has_open_transaction: bool,
-    /// The leader epoch.
     pub leader_epoch: LeaderEpoch,
     /// The leader's log start offset.
     pub leader_start: Offset,

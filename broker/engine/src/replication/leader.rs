@@ -22,7 +22,6 @@ use crate::mutant::{self, Mutant};
 pub struct LeaderStart<'a> {
     /// The leader's id.
     pub broker: BrokerId,
-    /// The leader epoch.
     pub leader_epoch: LeaderEpoch,
     /// The replicas and the ISR.
     pub membership: Membership,
@@ -30,7 +29,6 @@ pub struct LeaderStart<'a> {
     pub config: &'a TopicConfig,
     /// A follower that lags by more than this leaves the ISR.
     pub replica_lag: Duration,
-    /// The log start offset.
     pub log_start: Offset,
     /// The last known high watermark.
     pub high_watermark: Offset,
@@ -110,12 +108,10 @@ impl Leader {
         }
     }
 
-    /// Returns the leader epoch.
     pub fn leader_epoch(&self) -> LeaderEpoch {
         self.leader_epoch
     }
 
-    /// Returns the high watermark.
     pub fn high_watermark(&self) -> Offset {
         self.high_watermark
     }

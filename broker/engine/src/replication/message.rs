@@ -42,7 +42,6 @@ pub enum LeaderInput {
     },
     /// A follower reports its progress.
     Progress {
-        /// The follower.
         follower: BrokerId,
         /// The broker epoch of its follow request.
         broker_epoch: u64,
@@ -53,7 +52,6 @@ pub enum LeaderInput {
     ProposalAnswered {
         /// The proposal's number.
         number: u64,
-        /// The proposal's outcome.
         outcome: ProposalOutcome,
     },
     /// The metadata or the topic's settings changed.

@@ -14,7 +14,6 @@ use crate::mutant::{self, Mutant};
 /// A member's decision about consecutive offsets.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Acknowledgement {
-    /// The first offset.
     pub first: Offset,
     /// The offset after the last.
     pub end: Offset,

@@ -46,7 +46,6 @@ pub enum Portion {
 /// A batch that the leader has read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LogBatch {
-    /// The first offset.
     pub first: Offset,
     /// The offset after the last.
     pub end: Offset,
@@ -77,7 +76,6 @@ pub struct RecordLimit {
 /// Consecutive offsets that a member has acquired.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Acquired {
-    /// The first offset.
     pub first: Offset,
     /// The offset after the last.
     pub end: Offset,

@@ -28,7 +28,6 @@ pub struct ShareState {
 /// Consecutive offsets with the same state and delivery count.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct StateRun {
-    /// The first offset.
     pub first: Offset,
     /// The offset after the last.
     pub end: Offset,

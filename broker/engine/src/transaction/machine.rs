@@ -44,18 +44,12 @@ pub enum Notice {
     WriteMarkers(Markers),
     /// The outcome of a transaction is committed.
     Decided {
-        /// The transactional id.
         transactional_id: Arc<str>,
         /// The outcome and its cause.
         end: TransactionEnd,
     },
     /// An idle id was removed, because its principal had no memory left.
-    Evicted {
-        /// The transactional id.
-        transactional_id: Arc<str>,
-        /// The principal.
-        principal: Arc<str>,
-    },
+    Evicted { transactional_id: Arc<str>, principal: Arc<str> },
 }
 
 /// Decides the requests for the transactional ids of one partition.

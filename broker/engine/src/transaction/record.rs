@@ -41,7 +41,6 @@ pub struct TransactionRecord {
     pub producer: ProducerIdentity,
     /// The number of the open or last transaction.
     pub number: TransactionNumber,
-    /// The state.
     pub state: TransactionState,
     /// How long a transaction may stay open, in whole milliseconds.
     pub timeout: Duration,
@@ -64,9 +63,7 @@ pub struct TransactionRecord {
 pub struct TransactionEnd {
     /// The identity with which the transaction was written.
     pub producer: ProducerIdentity,
-    /// The outcome.
     pub outcome: TransactionOutcome,
-    /// The cause.
     pub cause: EndCause,
 }
 

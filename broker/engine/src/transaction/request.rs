@@ -32,7 +32,6 @@ pub enum TransactionProtocol {
 /// A producer that acts for a transactional id.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TransactionalProducer {
-    /// The transactional id.
     pub transactional_id: Arc<str>,
     /// The producer id and epoch that the client has.
     pub producer: ProducerIdentity,
@@ -52,7 +51,6 @@ pub enum Enlistment {
 pub enum Request {
     /// Gives the transactional id to a new producer, and aborts its open transaction. The response is [`Response::Producer`].
     Init {
-        /// The transactional id.
         transactional_id: Arc<str>,
         /// How long each transaction may stay open.
         timeout: Duration,
@@ -65,16 +63,13 @@ pub enum Request {
     },
     /// Adds or verifies participants. The response is [`Response::Enlisted`].
     Enlist {
-        /// The producer.
         sender: TransactionalProducer,
-        /// The participants.
         participants: Vec<Participant>,
         /// Whether they may be added.
         enlistment: Enlistment,
     },
     /// Commits or aborts. The response is [`Response::Producer`], with the identity for the next transaction.
     End {
-        /// The producer.
         sender: TransactionalProducer,
         /// Whether to commit or abort.
         outcome: TransactionOutcome,
@@ -84,18 +79,12 @@ pub enum Request {
         spare: ProducerId,
     },
     /// Aborts the open transaction for an operator, and fences its producer. The response is [`Response::Done`].
-    Abort {
-        /// The transactional id.
-        transactional_id: Arc<str>,
-    },
+    Abort { transactional_id: Arc<str> },
     /// Times out the open transaction of a producer whose group has removed it as dead, if that transaction has this identity or is the
     /// producer's next one. Only the broker sends it. The response is [`Response::Done`].
     Abandon(TransactionalProducer),
     /// Describes a transactional id. The response is [`Response::Transactions`], with one element.
-    Describe {
-        /// The transactional id.
-        transactional_id: Arc<str>,
-    },
+    Describe { transactional_id: Arc<str> },
     /// Lists transactional ids, without their participants. The response is [`Response::Transactions`].
     List(TransactionFilter),
     /// Holds back the markers of new commits for a point. The response is [`Response::Done`], once earlier commits have all their markers.
@@ -115,11 +104,8 @@ pub enum Request {
 /// The marker of one transaction, for some of its participants.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Markers {
-    /// The transactional id.
     pub transactional_id: Arc<str>,
-    /// The marker.
     pub marker: Marker,
-    /// The participants.
     pub participants: Vec<Participant>,
 }
 
@@ -181,13 +167,11 @@ pub enum TransactionState {
 /// A transactional id as operators see it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TransactionDescription {
-    /// The transactional id.
     pub transactional_id: Arc<str>,
     /// The current producer id and epoch.
     pub producer: ProducerIdentity,
     /// The principal that initialized the producer.
     pub principal: Arc<str>,
-    /// The state.
     pub state: TransactionState,
     /// How long a transaction may stay open.
     pub timeout: Duration,

@@ -49,7 +49,6 @@ const CATALOG_LAG_MAX: Duration = Duration::from_secs(30 * 60);
 
 /// The controller that writes the catalog. The simulator has its own.
 pub trait CatalogHost {
-    /// Returns the cluster's id.
     fn cluster_id(&self) -> &str;
     /// Returns the bucket, if the broker has one.
     fn bucket(&self) -> Result<&dyn Bucket, CatalogError>;

@@ -15,7 +15,6 @@ use quire_protocol::{BrokerId, CollectBTree, LeaderEpoch, Offset, PartitionIndex
 pub struct Assignment {
     /// The leader; `None` if there is none, or if `is_current` is false.
     pub leader: Option<BrokerId>,
-    /// The leader epoch.
     pub leader_epoch: LeaderEpoch,
     /// This broker's epoch in the metadata.
     pub broker_epoch: u64,

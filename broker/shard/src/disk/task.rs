@@ -32,7 +32,6 @@ pub enum Task {
         partition: TopicPartition,
         /// Whether the log is known to exist.
         is_held: bool,
-        /// The log's options.
         options: LogOptions,
         /// The reader from before a failed write or sync, which is switched to the reopened log.
         readers: Option<LogReader>,
@@ -45,7 +44,6 @@ pub enum Task {
         dir: PathBuf,
         /// The log's partition.
         partition: TopicPartition,
-        /// The log's options.
         options: LogOptions,
         /// The reader from before the repair, which is switched to the reopened log.
         readers: Option<LogReader>,
@@ -58,7 +56,6 @@ pub enum Task {
         dir: PathBuf,
         /// The log's partition.
         partition: TopicPartition,
-        /// The log's options.
         options: LogOptions,
         /// The reader from before a failed write or sync, which is switched to the new log.
         readers: Option<LogReader>,
@@ -82,7 +79,6 @@ pub enum Task {
     RebuildAndTruncate {
         /// The truncation's job.
         job: Job,
-        /// The log's reader.
         reader: LogReader,
         /// The offset of the truncation.
         to: Offset,
@@ -98,7 +94,6 @@ pub enum Task {
 /// An opened log.
 #[derive(Debug)]
 pub struct OpenedLog {
-    /// The log.
     pub log: Log,
     /// The findings and repairs of the log's recovery.
     pub report: RecoveryReport,

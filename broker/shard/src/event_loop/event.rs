@@ -32,14 +32,12 @@ pub enum Event {
     Copy(TopicPartition, CopyRequest, CopyReply),
     /// Delete committed records before an offset, if this broker leads the partition.
     Trim {
-        /// The partition.
         partition: TopicPartition,
         /// The new log start.
         to: Offset,
     },
     /// Describe the idempotent producers of a replica.
     DescribeProducers {
-        /// The partition.
         partition: TopicPartition,
         /// The producer, or `None` for all.
         only: Option<ProducerId>,
@@ -59,14 +57,12 @@ pub enum Event {
     Ping(oneshot::Sender<()>),
     /// A reader found damaged records.
     ReadFailed {
-        /// The partition.
         partition: TopicPartition,
         /// The error of the read.
         error: ReadError,
     },
     /// A request for the frames of a hole has ended.
     RepairResponse {
-        /// The partition.
         partition: TopicPartition,
         /// The replica that was asked.
         source: BrokerId,
@@ -79,7 +75,6 @@ pub enum Event {
     Refilled(RefillRequest, Option<RefillData>),
     /// The whole log must count as damaged.
     Damaged {
-        /// The partition.
         partition: TopicPartition,
         /// A description of the damage.
         what: String,
@@ -90,7 +85,6 @@ pub enum Event {
     Open(Arc<SharedPartition>),
     /// The partition's settings, leadership or replicas changed.
     Configure {
-        /// The partition.
         partition: TopicPartition,
         /// The new assignment.
         assignment: Arc<Assignment>,
@@ -124,7 +118,6 @@ pub enum Event {
     Compacted {
         /// The replication stream to the follower.
         link: Arc<Downlink>,
-        /// The partition.
         partition: TopicPartition,
         /// The number that identifies the partition on the replication stream.
         slot: u32,
@@ -132,29 +125,20 @@ pub enum Event {
         end: Offset,
     },
     /// The stream to a leader is open.
-    LinkUp {
-        /// The leader.
-        leader: BrokerId,
-    },
+    LinkUp { leader: BrokerId },
     /// The stream to a leader is closed.
-    LinkDown {
-        /// The leader.
-        leader: BrokerId,
-    },
+    LinkDown { leader: BrokerId },
     /// A broker was removed from the cluster.
     BrokerRemoved(BrokerId),
     /// A message arrived from a leader.
     FromLeader {
-        /// The leader.
         leader: BrokerId,
-        /// The leader's message.
         message: LeaderMessage,
         /// The frames that came with the message.
         frames: FetchedFrames,
     },
     /// A request to change the ISR finished or timed out.
     ProposalAnswered {
-        /// The partition.
         partition: TopicPartition,
         /// The leader epoch of the proposal.
         leader_epoch: LeaderEpoch,
@@ -165,14 +149,12 @@ pub enum Event {
     },
     /// The metadata have the event of an [`Outgoing::ReportDrop`].
     DropReported {
-        /// The partition.
         partition: TopicPartition,
         /// The leader epoch of the request. The response for an earlier leader does not count.
         leader_epoch: LeaderEpoch,
     },
     /// Release a partition that was deleted or moved away.
     Remove {
-        /// The partition.
         partition: TopicPartition,
         /// Notified once none of the partition's files is in use.
         done: oneshot::Sender<()>,
@@ -250,7 +232,6 @@ pub enum Outgoing {
     Disconnect(BrokerId),
     /// Ask another replica for the frames of a hole. [`Event::RepairResponse`] delivers the outcome.
     FetchFrames {
-        /// The partition.
         partition: TopicPartition,
         /// The replica to ask.
         source: BrokerId,
@@ -261,32 +242,27 @@ pub enum Outgoing {
     Refill(RefillRequest),
     /// Ask the controller to change the ISR. [`Event::ProposalAnswered`] delivers the outcome.
     Propose {
-        /// The partition.
         partition: TopicPartition,
         /// The requested change.
         proposal: IsrProposal,
     },
     /// Report to the controller that this broker's replica may lack committed records.
     ReportSuspect {
-        /// The partition.
         partition: TopicPartition,
         /// The leader epoch of the replica's role when it found the fault.
         found_in: LeaderEpoch,
     },
     /// Store the event that a follower drops records which may have been acknowledged. Repeated until [`Event::DropReported`] arrives.
     ReportDrop {
-        /// The partition.
         partition: TopicPartition,
         /// The leader epoch that the replica follows.
         leader_epoch: LeaderEpoch,
     },
     /// Report to the controller that the leader lacks committed records. Repeated while that is so.
     ReportSuspectLeader {
-        /// The partition.
         partition: TopicPartition,
         /// The partition's leader.
         leader: BrokerId,
-        /// The leader epoch.
         leader_epoch: LeaderEpoch,
     },
 }

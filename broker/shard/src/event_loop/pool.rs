@@ -51,7 +51,6 @@ pub struct ShardsOptions {
     pub shards: usize,
     /// The number of flushers, and of threads that open logs; `None`: the defaults.
     pub disk_threads: Option<NonZero<usize>>,
-    /// The clock.
     pub clock: Arc<dyn Clock>,
     /// How often retention checks every partition.
     pub retention_interval: Duration,

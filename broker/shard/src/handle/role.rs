@@ -12,7 +12,6 @@ use crate::assigner::assignment::Assignment;
 pub struct PartitionRole {
     /// The leader, if there is one.
     pub leader: Option<BrokerId>,
-    /// The leader epoch.
     pub leader_epoch: LeaderEpoch,
     /// Whether this broker leads.
     pub is_leading: bool,

@@ -150,7 +150,6 @@ pub enum Next {
         slot: u32,
         /// The partition whose log cannot be read.
         handle: PartitionHandle,
-        /// The read error.
         error: ReadError,
     },
 }

@@ -28,7 +28,6 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// A request for the next part of an archive.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RefillRequest {
-    /// The partition.
     pub partition: TopicPartition,
     /// The head whose objects are read.
     pub head: Arc<ArchiveHead>,

@@ -38,7 +38,6 @@ pub struct Outcomes {
     pub unfinished: Vec<u64>,
     /// Whether the last phase got no acknowledgement while it waited for its last records.
     pub is_stalled: bool,
-    /// The first error.
     pub first_failure: Option<RecordError>,
     /// When the last acknowledgement arrived (nanoseconds on the [`Clock`]).
     pub last_ns: u64,

@@ -12,7 +12,6 @@ use crate::time;
 /// One permission as a row of a table.
 #[derive(Debug)]
 pub struct PermissionRow {
-    /// The principal.
     pub principal: String,
     /// The role or operation; a denial begins with "not".
     pub may: String,

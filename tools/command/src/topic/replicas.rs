@@ -37,7 +37,6 @@ pub struct ReplicaPlan {
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct ReplicaChange {
-    /// The partition.
     pub partition: PartitionIndex,
     /// Its replicas after any reassignment that is already running.
     pub before: Vec<BrokerId>,

@@ -23,7 +23,6 @@ pub struct TrimPlan {
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct PartitionTrim {
-    /// The partition.
     pub partition: PartitionIndex,
     /// The log start offset before the trim.
     pub log_start: Offset,

@@ -24,7 +24,6 @@ pub struct Checked {
 pub struct PartitionAbort<'a> {
     /// The topic.
     pub topic: &'a str,
-    /// The partition.
     pub partition: PartitionIndex,
     /// The id of the transaction's producer.
     pub producer_id: u64,

@@ -41,7 +41,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub struct Round {
     /// The round's number, from 0. In all rounds but the first, one broker is stopped meanwhile.
     pub number: u32,
-    /// The partition.
     pub partition: u32,
     /// Selects the segments and the positions in them.
     pub seed: u64,

@@ -86,9 +86,7 @@ pub struct Read {
 pub enum Action {
     /// A value is appended to a partition.
     Send {
-        /// The partition.
         partition: TopicPartition,
-        /// The value.
         value: Value,
         /// The assigned offset; only for `Ok`.
         offset: Option<Offset>,
@@ -97,7 +95,6 @@ pub enum Action {
     },
     /// A process starts reading a partition at an offset, with no records buffered.
     Seek {
-        /// The partition.
         partition: TopicPartition,
         /// The next offset that the consumer should receive.
         offset: Offset,
@@ -105,25 +102,20 @@ pub enum Action {
     /// Records that a process received, in order, from a partition assigned only to it. Without an earlier
     /// seek, the first poll may start at any offset.
     Poll {
-        /// The partition.
         partition: TopicPartition,
         /// The phase of the drill.
         phase: Phase,
-        /// The records.
         records: Vec<Read>,
     },
     /// Records of one replica below the high watermark, in order. One pass over a replica yields many.
     Replica {
-        /// The partition.
         partition: TopicPartition,
         /// The replica's broker.
         broker: BrokerId,
-        /// The records.
         records: Vec<Read>,
     },
     /// A frame (a stored batch) of one replica below the high watermark. Its records are reported separately.
     Frame {
-        /// The partition.
         partition: TopicPartition,
         /// The replica's broker.
         broker: BrokerId,
@@ -136,7 +128,6 @@ pub enum Action {
     },
     /// Ends a pass over a replica: all of its records from `from` to `to` have been reported.
     ReplicaRead {
-        /// The partition.
         partition: TopicPartition,
         /// The replica's broker.
         broker: BrokerId,
@@ -147,7 +138,6 @@ pub enum Action {
     },
     /// Records below this offset are deleted, and no later read may return them.
     LogStart {
-        /// The partition.
         partition: TopicPartition,
         /// The log start offset.
         offset: Offset,

@@ -17,7 +17,6 @@ use super::{Kind, Phase, Value, parse_offset, parse_value};
 /// A change of one account's balance. It is one record, and the entries of a transfer add up to zero.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Entry {
-    /// The account.
     pub account: u32,
     /// The amount that the account receives; negative if it pays.
     pub amount: i32,
@@ -43,7 +42,6 @@ pub struct EntryRead {
     pub offset: Offset,
     /// The transfer that the record belongs to.
     pub transfer: Value,
-    /// The entry.
     pub entry: Entry,
 }
 

@@ -15,7 +15,6 @@ pub(super) use rewinding::rewind;
 /// A leader's proposal of a partition's next head.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HeadProposal {
-    /// The partition.
     pub partition: TopicPartition,
     /// The epoch in which the proposer leads.
     pub leader_epoch: LeaderEpoch,

@@ -91,7 +91,6 @@ pub struct Image {
 /// A registered broker.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Broker {
-    /// The broker id.
     pub id: BrokerId,
     /// The broker epoch, which each registration increments. Replication under an older epoch is fenced.
     pub epoch: u64,
@@ -204,7 +203,6 @@ pub struct LogsOnDisk {
 /// exactly if the ISR is not empty, and the leader is in it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Partition {
-    /// The partition index.
     pub index: PartitionIndex,
     /// The replicas, preferred leader first. In a reassignment, the targets precede those being removed.
     pub replicas: Vec<BrokerId>,
@@ -268,7 +266,6 @@ pub enum Conflict {
     /// A registration whose broker epoch does not increase.
     #[error("broker {broker} registered with epoch {given} after epoch {have}")]
     BrokerEpoch {
-        /// The broker.
         broker: BrokerId,
         /// The epoch in the image.
         have: u64,
@@ -284,7 +281,6 @@ pub enum Conflict {
     /// A new partition whose index is not the next one.
     #[error("topic {topic} gets partition {given} where {expected} comes next")]
     PartitionNumber {
-        /// The topic.
         topic: TopicId,
         /// The index in the record.
         given: PartitionIndex,
@@ -294,7 +290,6 @@ pub enum Conflict {
     /// A partition change whose epochs do not follow the current ones.
     #[error("partition {partition} changes from partition epoch {have} to {given}")]
     PartitionEpoch {
-        /// The partition.
         partition: TopicPartition,
         /// The epoch in the image; 0 if the partition does not exist.
         have: u32,
@@ -304,7 +299,6 @@ pub enum Conflict {
     /// A change of a broker that is not registered with that epoch.
     #[error("broker {broker} changes in epoch {given}, which it is not registered with")]
     NoSuchBroker {
-        /// The broker.
         broker: BrokerId,
         /// The epoch in the record.
         given: u64,

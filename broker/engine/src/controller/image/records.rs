@@ -41,7 +41,6 @@ pub enum Record {
     BrokerRegistered(Broker),
     /// A broker's state changed, for example to fenced, unfenced or draining.
     BrokerStateChanged {
-        /// The broker.
         broker: BrokerId,
         /// The epoch of the broker's registration.
         epoch: u64,
@@ -51,15 +50,10 @@ pub enum Record {
         is_slow: bool,
     },
     /// A broker was removed permanently.
-    BrokerRemoved {
-        /// The broker.
-        broker: BrokerId,
-    },
+    BrokerRemoved { broker: BrokerId },
     /// The advertised addresses of a broker's Kafka listeners.
     KafkaAdvertised {
-        /// The cluster's id.
         cluster_id: Arc<str>,
-        /// The broker.
         broker: BrokerId,
         /// The epoch of the broker's registration.
         epoch: u64,
@@ -68,9 +62,7 @@ pub enum Record {
     },
     /// The highest feature level that a broker can read.
     LevelAnnounced {
-        /// The cluster's id.
         cluster_id: Arc<str>,
-        /// The broker.
         broker: BrokerId,
         /// The epoch of the broker's registration.
         epoch: u64,
@@ -78,22 +70,15 @@ pub enum Record {
         level: Level,
     },
     /// An event is kept until it is dismissed.
-    EventStored {
-        /// The cluster's id.
-        cluster_id: Arc<str>,
-        /// The event.
-        event: Event,
-    },
+    EventStored { cluster_id: Arc<str>, event: Event },
     /// An operator has dismissed events.
     EventsDismissed {
-        /// The cluster's id.
         cluster_id: Arc<str>,
         /// The events' numbers.
         numbers: BTreeSet<u64>,
     },
     /// The brokers that are out of service from here on.
     BrokersMarked {
-        /// The cluster's id.
         cluster_id: Arc<str>,
         /// All marks after the change.
         marks: BrokerMarks,
@@ -105,7 +90,6 @@ pub enum Record {
     },
     /// The defaults for new topics from here on.
     TopicDefaultsChanged {
-        /// The cluster's id.
         cluster_id: Arc<str>,
         /// Every topic default that is set after the change.
         defaults: TopicDefaults,
@@ -119,7 +103,6 @@ pub enum Record {
     },
     /// A topic was created.
     TopicCreated {
-        /// The topic's id.
         id: TopicId,
         /// The topic's name.
         name: Arc<str>,
@@ -140,21 +123,18 @@ pub enum Record {
     },
     /// Partitions were added to a topic.
     TopicPartitionsAdded {
-        /// The topic.
         id: TopicId,
         /// The new partitions, with consecutive indexes.
         partitions: Vec<Partition>,
     },
     /// The leader, ISR or replicas of some partitions of a topic changed.
     PartitionsChanged {
-        /// The topic.
         id: TopicId,
         /// The full new state of each, with the next partition epoch.
         partitions: Vec<Partition>,
     },
     /// A topic's settings changed.
     TopicConfigChanged {
-        /// The topic.
         id: TopicId,
         /// The whole set of overrides after the change.
         config: BTreeMap<String, String>,
@@ -162,12 +142,7 @@ pub enum Record {
         notes: ConfigNotes,
     },
     /// A topic's mirror changed.
-    MirrorChanged {
-        /// The topic.
-        id: TopicId,
-        /// The change.
-        change: MirrorChange,
-    },
+    MirrorChanged { id: TopicId, change: MirrorChange },
     /// These selections replace all earlier ones.
     SelectionsChanged(Vec<Selection>),
     /// Another cluster copies topics of this one.
@@ -176,14 +151,12 @@ pub enum Record {
     Archive(ArchiveChange),
     /// A topic was deleted, and can be undeleted until a [`Record::TopicDeleted`] follows.
     TopicSoftDeleted {
-        /// The topic.
         id: TopicId,
         /// The times of the deletion.
         deletion: SoftDeletion,
     },
     /// A soft-deleted topic is available again.
     TopicUndeleted {
-        /// The topic.
         id: TopicId,
         /// The topic's name from here on.
         name: Arc<str>,
@@ -192,7 +165,6 @@ pub enum Record {
     },
     /// A topic got another name.
     TopicRenamed {
-        /// The topic.
         id: TopicId,
         /// The topic's name from here on.
         name: Arc<str>,
@@ -201,23 +173,15 @@ pub enum Record {
     },
     /// A topic was deleted. Brokers must remove its logs.
     TopicDeleted {
-        /// The topic.
         id: TopicId,
         /// The deletion time.
         deleted_at: Timestamp,
     },
     /// A broker has removed its logs of a deleted topic.
-    TopicDeletionConfirmed {
-        /// The topic.
-        id: TopicId,
-        /// The broker.
-        broker: BrokerId,
-    },
+    TopicDeletionConfirmed { id: TopicId, broker: BrokerId },
     /// A broker has partition logs of a topic on disk. From here on, a missing one means lost data.
     TopicHeld {
-        /// The topic.
         id: TopicId,
-        /// The broker.
         broker: BrokerId,
         /// Covers the broker's replicas among the partitions below this index.
         partitions: u32,
@@ -228,14 +192,12 @@ pub enum Record {
     TopicKeysChanged {
         /// The cluster's id, for the body that the previous release reads.
         cluster_id: Arc<str>,
-        /// The topic.
         id: TopicId,
         /// The new facts.
         keys: Arc<TopicKeys>,
     },
     /// A broker was allocated the producer ids from the previous `next` up to this one.
     ProducerIdsAllocated {
-        /// The broker.
         broker: BrokerId,
         /// The first unallocated producer id.
         next: u64,
@@ -250,14 +212,12 @@ pub enum Record {
     AclBindingRemoved(AclBinding),
     /// The quotas of one entity from here on.
     QuotasChanged {
-        /// The entity.
         entity: QuotaEntity,
         /// Every value that is set after the change.
         values: QuotaValues,
     },
     /// The settings of one group from here on.
     GroupConfigChanged {
-        /// The group.
         group: String,
         /// Every value that is set after the change.
         overrides: BTreeMap<String, String>,

@@ -31,7 +31,6 @@ pub const DISTANT_PRODUCER_IDS: Range<u64> = 1 << 48..1 << 52;
 /// A leader's report about a mirrored partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MirrorReport {
-    /// The partition.
     pub partition: TopicPartition,
     /// The local leader epoch. The report is ignored in any other.
     pub leader_epoch: LeaderEpoch,
@@ -110,7 +109,6 @@ pub enum MirrorRequest {
     NoteCopies(CopyNote),
     /// Gives a share group its source's settings.
     CopyGroupSettings {
-        /// The group.
         group: String,
         /// All its settings at the source, normalized.
         settings: BTreeMap<String, String>,

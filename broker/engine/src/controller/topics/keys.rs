@@ -26,9 +26,7 @@ const SETTLED_AFTER_MS: i64 = 5 * 60 * 1000;
 /// A report about the keys of one topic. It can be repeated.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KeysRequest {
-    /// The topic.
     pub id: TopicId,
-    /// The report.
     pub report: KeysReport,
 }
 

@@ -27,7 +27,6 @@ use crate::controller::{Refusal, access, topics};
 /// A request to undelete a topic.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Undelete {
-    /// The topic.
     pub id: TopicId,
     /// The topic's name from then on.
     pub name: String,

@@ -27,7 +27,6 @@ pub enum ClassicRequest {
 /// A classic member's heartbeat.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClassicHeartbeat {
-    /// The group.
     pub group: Arc<str>,
     /// The member and its generation.
     pub sender: MemberRef,
@@ -70,7 +69,6 @@ pub struct JoinGroup {
 /// A `SyncGroup` request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SyncGroup {
-    /// The group.
     pub group: Arc<str>,
     /// The member, in the generation that it joined.
     pub sender: MemberRef,
@@ -85,9 +83,7 @@ pub struct SyncGroup {
 /// A `LeaveGroup` request, from members or from an operator.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct LeaveGroup {
-    /// The group.
     pub group: Arc<str>,
-    /// The members.
     pub members: Vec<LeavingMember>,
 }
 
@@ -118,7 +114,6 @@ pub enum ClassicResponse {
 pub struct JoinResponse {
     /// The member's id.
     pub member: Arc<str>,
-    /// The generation.
     pub generation: Generation,
     /// The group's protocol type.
     pub protocol_type: Arc<str>,

@@ -323,18 +323,14 @@ pub enum Record {
     },
     /// A committed offset.
     Offset {
-        /// The group.
         group: Arc<str>,
-        /// The partition.
         partition: TopicPartition,
         /// The committed offset; `None` deletes it.
         value: Option<CommittedOffset>,
     },
     /// An offset of an open transaction.
     Pending {
-        /// The group.
         group: Arc<str>,
-        /// The partition.
         partition: TopicPartition,
         /// The transaction's producer.
         producer: ProducerId,
@@ -343,41 +339,33 @@ pub enum Record {
     },
     /// The state of a share partition.
     Share {
-        /// The group.
         group: Arc<str>,
-        /// The partition.
         partition: TopicPartition,
         /// The state; `None` deletes it.
         value: Option<ShareRecord>,
     },
     /// A pause or a live reset.
     Hold {
-        /// The group.
         group: Arc<str>,
         /// The hold; `None` ends it.
         value: Option<Box<Hold>>,
     },
     /// The offsets that the last reset replaced.
     LastReset {
-        /// The group.
         group: Arc<str>,
         /// The reset; `None` deletes it.
         value: Option<Box<LastReset>>,
     },
     /// The start of a partition without a committed offset.
     Start {
-        /// The group.
         group: Arc<str>,
-        /// The partition.
         partition: TopicPartition,
         /// The start; `None` deletes it.
         value: Option<Start>,
     },
     /// The records of a partition that the group has passed without processing them.
     Losses {
-        /// The group.
         group: Arc<str>,
-        /// The partition.
         partition: TopicPartition,
         /// The losses; `None` deletes them.
         value: Option<Losses>,

@@ -8,9 +8,7 @@ use super::{CommittedOffset, DecodeError, FieldReader, VERSION, Writer, decode_c
 /// An offset that takes effect if its transaction commits.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PendingOffset {
-    /// The producer's epoch.
     pub epoch: ProducerEpoch,
-    /// The transaction.
     pub number: TransactionNumber,
     /// Orders the pending offsets of one partition: a later request has a higher value.
     pub order: u64,

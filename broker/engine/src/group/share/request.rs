@@ -26,9 +26,7 @@ pub enum ShareRequest {
     },
     /// Replaces a share partition's state. The response is `Done` or `Fenced`.
     Write {
-        /// The group.
         group: Arc<str>,
-        /// The partition.
         partition: TopicPartition,
         /// The token of the load.
         token: ShareToken,
@@ -45,9 +43,7 @@ pub enum ShareRequest {
     },
     /// Checks that a token is still valid. The response is `Done` or `Fenced`.
     Check {
-        /// The group.
         group: Arc<str>,
-        /// The partition.
         partition: TopicPartition,
         /// The token of the load.
         token: ShareToken,
@@ -62,10 +58,7 @@ pub enum ShareRequest {
         epochs: BTreeMap<TopicPartition, LeaderEpoch>,
     },
     /// Returns all states of a group. The response is `Offsets`; it is empty unless the group is a share group.
-    Offsets {
-        /// The group.
-        group: Arc<str>,
-    },
+    Offsets { group: Arc<str> },
     /// Sets start offsets of a group without members, and discards the states of their records. The response is `Done`.
     Reset {
         /// The group. It is created if it does not exist.
@@ -85,7 +78,6 @@ pub enum ShareRequest {
     DeleteOffsets {
         /// The group, which must exist.
         group: Arc<str>,
-        /// The topics.
         topics: Vec<TopicId>,
         /// Whether the group may have members that subscribe only to other topics. Kafka's request needs an empty group.
         allows_members: bool,

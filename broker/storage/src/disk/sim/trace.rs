@@ -31,7 +31,6 @@ pub enum Operation {
 /// An operation and how it ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Event {
-    /// The operation.
     pub operation: Operation,
     /// Whether the operation succeeded.
     pub succeeded: bool,

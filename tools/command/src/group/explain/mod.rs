@@ -78,7 +78,6 @@ pub struct Finding {
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct Snapshot {
-    /// The group.
     pub group: GroupDescription,
     /// Partitions that no member can read.
     pub unassigned: Vec<MemberPartition>,

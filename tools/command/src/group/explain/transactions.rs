@@ -31,7 +31,6 @@ pub struct BlockingTransaction {
 /// The owner of a transaction.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TransactionOwner {
-    /// The transactional id.
     pub transactional_id: String,
     /// The user of its producer.
     pub principal: String,

@@ -35,7 +35,6 @@ pub struct AclPreview<'a> {
 /// An operation that a client loses, with one existing topic or with the resources of one entry.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Loss<'a> {
-    /// The operation.
     pub operation: Operation,
     /// The kind of the resource.
     pub resource_type: ResourceType,

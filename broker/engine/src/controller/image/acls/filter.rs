@@ -20,7 +20,6 @@ pub struct AclFilter {
     pub name: Option<String>,
     /// Whether `name` selects the entries that cover it, and not those that have it.
     pub is_by_coverage: bool,
-    /// The operation.
     pub operation: Option<Operation>,
     /// Whether the entry allows or denies.
     pub permission: Option<PermissionType>,

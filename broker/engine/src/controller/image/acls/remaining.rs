@@ -24,7 +24,6 @@ const SINGLE_OPERATIONS: [Operation; 8] = [
 pub struct RemainingAccess<'a> {
     /// The entry that allows it; `None` for the built-in administrator.
     pub grant: Option<&'a Entry>,
-    /// The operation.
     pub operation: Operation,
     /// The kind of the resource.
     pub resource_type: ResourceType,

@@ -117,7 +117,6 @@ pub struct Halt {
 pub struct Gap {
     /// The cause.
     pub kind: HaltKind,
-    /// The offsets.
     pub offsets: Range<Offset>,
 }
 
