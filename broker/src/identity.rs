@@ -256,6 +256,8 @@ impl BrokerIdentity {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use quire_storage::disk::{CrashOptions, Event, Operation, OsDisk, SimDisk, Survival};
 
     use super::*;
@@ -347,7 +349,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let disk = OsDisk;
         let first = open(&disk, dir.path()).expect("new");
-        assert!(matches!(open(&disk, dir.path()), Err(DataDirectoryError::InUse { .. })));
+        assert_matches!(open(&disk, dir.path()), Err(DataDirectoryError::InUse { .. }));
         let identity = first.identity.clone();
         drop(first);
         let second = open(&disk, dir.path()).expect("free again");
@@ -369,6 +371,6 @@ mod tests {
         let disk = OsDisk;
         drop(open(&disk, dir.path()).expect("new"));
         std::fs::write(dir.path().join(IDENTITY_FILE), b"not what was written").expect("overwritten");
-        assert!(matches!(open(&disk, dir.path()), Err(DataDirectoryError::Identity { .. })));
+        assert_matches!(open(&disk, dir.path()), Err(DataDirectoryError::Identity { .. }));
     }
 }

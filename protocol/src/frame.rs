@@ -387,6 +387,8 @@ fn bytes_at<const N: usize>(header: &[u8; HEADER_LEN], at: usize) -> [u8; N] {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::batch::{BatchBuilder, Compression, Record};
     use crate::ids::{PartitionIndex, TopicId};
@@ -453,7 +455,7 @@ mod tests {
             unflagged.crc = unflagged.compute_crc(test_seed(0), &batch);
             let bytes = [unflagged.encode().as_slice(), &batch].concat();
             let refused = FrameHeader::check(test_seed(0), &bytes);
-            assert!(matches!(refused, Err(FrameError::Batch(BatchError::Count { records: 0, .. }))));
+            assert_matches!(refused, Err(FrameError::Batch(BatchError::Count { records: 0, .. })));
         }
     }
 
@@ -479,7 +481,7 @@ mod tests {
     #[test]
     fn a_frame_of_another_partition_or_cut_short_does_not_parse() {
         let bytes = sample_frame(Digest::Crc32c);
-        assert!(matches!(FrameHeader::check(test_seed(1), &bytes), Err(FrameError::Crc { .. })));
+        assert_matches!(FrameHeader::check(test_seed(1), &bytes), Err(FrameError::Crc { .. }));
         for len in 0..bytes.len() {
             assert!(FrameHeader::check(test_seed(0), &bytes[..len]).is_err());
         }

@@ -340,6 +340,8 @@ impl CatalogTopic {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use futures_util::FutureExt;
     use quire_protocol::batch::ProducerIdentity;
     use quire_protocol::cut::{CutOffset, GroupCut, PartitionCut};
@@ -460,8 +462,8 @@ mod tests {
             flipped.chain((0..intact.len()).map(|len| intact.slice(..len))).chain([sample(9).encode()])
         {
             bucket.set(&name, Some(bytes));
-            assert!(
-                matches!(ready(load_newest(&bucket, "c")), Err(ArchiveError::Damaged { name: named, .. }) if *named == *name)
+            assert_matches!(
+                ready(load_newest(&bucket, "c")), Err(ArchiveError::Damaged { name: named, .. }) if *named == *name
             );
         }
     }

@@ -316,6 +316,7 @@ pub(crate) fn slice_of(frames: Vec<Bytes>, next_offset: Offset) -> Slice {
 
 #[cfg(test)]
 pub(crate) mod tests {
+    use std::assert_matches;
     use std::collections::BTreeSet;
 
     use futures_util::FutureExt;
@@ -455,7 +456,7 @@ pub(crate) mod tests {
                 (MemoryBucket::new(), time.map(|time| Cut { time: Timestamp(time), ..Cut::default() }));
             let catalog = Catalog { cut, ..archive(&bucket) };
             assert_eq!(restore(&bucket, &catalog).end, Offset(end));
-            assert!(matches!(&list_warnings(&catalog)[..], [only] if only.contains(warning)));
+            assert_matches!(&list_warnings(&catalog)[..], [only] if only.contains(warning));
         }
     }
 }

@@ -1,5 +1,6 @@
 //! Checks the response schemas against the decoder, and the client against a scripted broker on a paused clock.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -58,7 +59,7 @@ async fn responses_beyond_the_limits_are_refused() {
         let refused =
             client.call_with(&request, 2, ResponseLimits { bytes_max, ..ResponseLimits::DEFAULT }).await;
         assert!(refused.is_err_and(|error| error.to_string().contains(expected)), "{expected}");
-        assert!(matches!(client.call(request).await, Err(ClientError::Unfinished)));
+        assert_matches!(client.call(request).await, Err(ClientError::Unfinished));
     }
 }
 

@@ -187,6 +187,7 @@ impl Registration {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::sync::atomic::{AtomicU32, Ordering};
 
     use futures_util::FutureExt;
@@ -312,10 +313,7 @@ mod tests {
                 .expect("registered");
         }
         let late = metadata.apply_request(metadata.proposals().remove(0));
-        assert!(
-            matches!(late, Err(ProposeError::Refused(Refusal::OtherRegistration { epoch: 2, .. }))),
-            "{late:?}"
-        );
+        assert_matches!(late, Err(ProposeError::Refused(Refusal::OtherRegistration { epoch: 2, .. })));
     }
 
     #[tokio::test]

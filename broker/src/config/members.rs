@@ -68,6 +68,8 @@ impl Config {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     const SECRET: &str = "0123456789abcdef0123456789abcdef";
@@ -100,10 +102,10 @@ mod tests {
     fn unusable_lists_and_secrets_are_rejected() {
         assert_eq!(parse_members(None, &["a:1"], SECRET), Err(InvalidMembers::NotListed));
         assert_eq!(parse_members(Some("a:2"), &["a:1"], SECRET), Err(InvalidMembers::NotListed));
-        assert!(matches!(
+        assert_matches!(
             parse_members(Some("a:1"), &["a:1", "a:1"], SECRET),
             Err(InvalidMembers::Repeated(_))
-        ));
+        );
         let padded = format!("{}\n", &SECRET[1..]);
         assert_eq!(parse_members(Some("a:1"), &["a:1"], &padded), Err(InvalidMembers::ShortSecret));
     }

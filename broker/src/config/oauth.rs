@@ -125,6 +125,8 @@ fn parse_key_source(given: &str) -> Result<KeySource, ConfigError> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::super::Config;
     use super::*;
 
@@ -151,10 +153,10 @@ mod tests {
         for given in
             ["https://id.example/keys", "http://127.0.0.1:1/keys", "http://[::1]/", "http://localhost"]
         {
-            assert!(matches!(parse_key_source(given), Ok(KeySource::Url(_))), "{given}");
+            assert_matches!(parse_key_source(given), Ok(KeySource::Url(_)), "{given}");
         }
-        assert!(
-            matches!(parse_key_source("file:///keys.json"), Ok(KeySource::File(path)) if path.as_os_str() == "/keys.json")
+        assert_matches!(
+            parse_key_source("file:///keys.json"), Ok(KeySource::File(path)) if path.as_os_str() == "/keys.json"
         );
         for given in [
             "http://id.example",

@@ -56,6 +56,8 @@ fn find_duplicates(brokers: &[&Broker]) -> Option<Finding> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use quire_engine::controller::RegisterBroker;
     use quire_engine::controller::image::KafkaAddress;
     use quire_host::metadata_log::Metadata;
@@ -88,7 +90,7 @@ mod tests {
             ([(1, None), (1, None)], "brokers 1 and 2 have h:1 as network.advertise, "),
         ] {
             let found = details(ports);
-            assert!(matches!(&found[..], [only] if only.starts_with(expected)), "{found:?}");
+            assert_matches!(&found[..], [only] if only.starts_with(expected));
         }
     }
 }

@@ -243,6 +243,8 @@ fn syntax_error(why: &str) -> PatternError {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use quire_engine::rng::{Random, SplitMix64};
 
     use super::*;
@@ -288,7 +290,7 @@ mod tests {
         for pattern in
             ["[", "a)|(b", "*", "(?=a)", r"(a)\1", "a\\", r"\p{", r"\xg1", "[b-a]", "[[:x:]]", "a{2,1}"]
         {
-            assert!(matches!(matches(pattern, "a"), Err(PatternError::Syntax(_))), "{pattern}");
+            assert_matches!(matches(pattern, "a"), Err(PatternError::Syntax(_)), "{pattern}");
         }
     }
 

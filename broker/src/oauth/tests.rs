@@ -1,5 +1,6 @@
 //! Tokens are signed here without the crate that verifies them. Time is paused, and the issuer is a closure.
 
+use std::assert_matches;
 use std::cell::{Cell, RefCell};
 
 use aws_lc_rs::hmac;
@@ -144,7 +145,7 @@ fn only_the_issuers_public_signature_keys_verify() {
         format!("{}.", unsigned(&json!({"alg": "none"}), &json!({}))),
         with_header(1, json!({"alg": "EdDSA", "crit": ["future"], "future": 1})),
     ] {
-        assert!(matches!(verify(&token), Err(TokenError::Invalid(_))), "{token}");
+        assert_matches!(verify(&token), Err(TokenError::Invalid(_)), "{token}");
     }
 }
 

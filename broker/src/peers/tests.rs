@@ -1,5 +1,6 @@
 //! Tests of peer connections and their authentication, on loopback.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -116,7 +117,7 @@ async fn a_broker_is_known_by_its_certificate_and_reached_in_both_lanes() {
     let outcome = caller.call(BrokerId(9), heartbeat_request(), TIMEOUT).await;
     assert_eq!(outcome, Err(PeerError::Unknown(BrokerId(9))));
     let on_data_lane = caller.call_for_clients(BrokerId(1), heartbeat_request(), TIMEOUT).await;
-    assert!(matches!(on_data_lane, Ok(response::Body::Heartbeat(_))), "{on_data_lane:?}");
+    assert_matches!(on_data_lane, Ok(response::Body::Heartbeat(_)));
     let (mut send, mut recv) =
         caller.open_stream(BrokerId(1), StreamKind::Replicate, 3).await.expect("opened");
     send.write_all(b"frames").await.expect("written");
@@ -162,9 +163,7 @@ async fn a_second_broker_cannot_share_the_peer_port() {
     caller.open_stream(BrokerId(1), StreamKind::Replicate, 0).await.expect("opened");
     let identity = cluster.issue_identity(&broker_subject(BrokerId(3), &[]));
     let second = Peers::open(PeersOptions { listen: called.address(), ..cluster.options(3, &identity) });
-    assert!(
-        matches!(second, Err(PeersOpenError::Listen { source, .. }) if source.kind() == io::ErrorKind::AddrInUse)
-    );
+    assert_matches!(second, Err(PeersOpenError::Listen { source, .. }) if source.kind() == io::ErrorKind::AddrInUse);
 }
 
 #[tokio::test]
@@ -174,7 +173,7 @@ async fn requests_and_streams_are_unavailable_until_they_are_registered() {
     called.serve();
     set_peer_address(&caller, &called, 1);
     let error = id_seen_by_server(&caller).await.expect_err("it has no handler");
-    assert!(matches!(error, PeerError::Failed { code: ErrorCode::Unavailable, .. }), "{error}");
+    assert_matches!(error, PeerError::Failed { code: ErrorCode::Unavailable, .. }, "{error}");
     let (_send, mut recv) = caller.open_stream(BrokerId(1), StreamKind::Replicate, 0).await.expect("opened");
     assert_eq!(recv.read(&mut [0]).await, Err(quinn::ReadError::Reset(close_code(ErrorCode::Unavailable))));
     called.register(request_kind!(Heartbeat), (), |(), _, _| async {
@@ -215,7 +214,7 @@ async fn certificates_of_clients_and_other_clusters_are_rejected() {
         let caller = Peers::open(cluster.options(2, &identity)).expect("it opens");
         set_peer_address(&caller, &called, 1);
         let error = id_seen_by_server(&caller).await.expect_err(who);
-        assert!(matches!(error, PeerError::Unreachable { .. }), "{who}: {error}");
+        assert_matches!(error, PeerError::Unreachable { .. }, "{who}: {error}");
     }
     assert_eq!(served.load(Ordering::Relaxed), 0, "nothing of theirs was looked at");
 }
@@ -286,7 +285,7 @@ async fn revocation_closes_connections_and_rejects_new_ones() {
     while matches!(error, PeerError::Lost { .. }) {
         error = id_seen_by_server(&caller).await.expect_err("revoked");
     }
-    assert!(matches!(error, PeerError::Unreachable { .. }), "{error}");
+    assert_matches!(error, PeerError::Unreachable { .. }, "{error}");
     assert_eq!(id_seen_by_server(&called).await, Ok(1));
 }
 
@@ -331,7 +330,7 @@ async fn messages_are_as_long_as_the_limit_and_no_longer() {
         other => panic!("answered {other:?}"),
     }
     let error = caller.call(BrokerId(1), of(limits::PEER_MESSAGE_BYTES_MAX), TIMEOUT).await;
-    assert!(matches!(error, Err(PeerError::TooLong(_))));
+    assert_matches!(error, Err(PeerError::TooLong(_)));
 }
 
 #[tokio::test]

@@ -173,6 +173,7 @@ pub(crate) fn store_renewed(
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::fs;
     use std::os::unix::fs::PermissionsExt;
 
@@ -237,7 +238,7 @@ mod tests {
         let first = founder_credentials(dir.path(), &[]);
         fs::remove_file(dir.path().join("authority.key")).expect("removed");
         let refused = create_for_founder(dir.path(), BROKER, &[], ExistingAuthority::Trusted);
-        assert!(matches!(refused, Err(CertificatesError::Authority { .. })), "{refused:?}");
+        assert_matches!(refused, Err(CertificatesError::Authority { .. }));
         create_for_founder(dir.path(), BROKER, &[], ExistingAuthority::Unused).expect("no client trusts it");
         assert_ne!(open(dir.path(), None).expect("made").authority_pem, first.authority_pem);
     }
@@ -249,6 +250,6 @@ mod tests {
         let again = joining_keys(dir.path()).expect("read");
         assert_eq!((first.broker, first.client), (again.broker, again.client));
         let error = open(dir.path(), None).expect_err("the cluster gave nothing yet");
-        assert!(matches!(error, CertificatesError::Missing { .. }), "{error}");
+        assert_matches!(error, CertificatesError::Missing { .. }, "{error}");
     }
 }

@@ -190,6 +190,8 @@ fn write_new(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use proptest::prelude::*;
 
     use super::*;
@@ -248,9 +250,9 @@ mod tests {
     fn wrong_magic_and_wrong_version_are_different_errors() {
         let bytes = seal(FORMAT, b"a");
         let other = Format { magic: *b"QOTH", ..FORMAT };
-        assert!(matches!(open(other, &bytes), Err(LoadError::Damaged(_))));
+        assert_matches!(open(other, &bytes), Err(LoadError::Damaged(_)));
         let newer = Format { version: 4, ..FORMAT };
-        assert!(matches!(open(newer, &bytes), Err(LoadError::Version { found: 3, known: 4 })));
+        assert_matches!(open(newer, &bytes), Err(LoadError::Version { found: 3, known: 4 }));
     }
 
     #[test]
@@ -258,10 +260,10 @@ mod tests {
         let disk = disk_with(b"a");
         write_raw_file(&disk, "g", &[0; 1000 + ENVELOPE_LEN + 1]);
         disk.inject(Fault::ReadFails { path: test_dir().join("g"), range: 0..1 });
-        assert!(matches!(load(&disk, test_dir(), "g", FORMAT), Err(LoadError::Damaged(_))));
-        assert!(matches!(load(&disk, test_dir(), "h", FORMAT), Err(LoadError::Missing)));
+        assert_matches!(load(&disk, test_dir(), "g", FORMAT), Err(LoadError::Damaged(_)));
+        assert_matches!(load(&disk, test_dir(), "h", FORMAT), Err(LoadError::Missing));
         disk.inject(Fault::ReadFails { path: test_dir().join("f"), range: 0..1 });
-        assert!(matches!(load(&disk, test_dir(), "f", FORMAT), Err(LoadError::Io(_))));
+        assert_matches!(load(&disk, test_dir(), "f", FORMAT), Err(LoadError::Io(_)));
     }
 
     #[test]
@@ -324,7 +326,7 @@ mod tests {
         remove(&disk, test_dir(), "f").expect_err("a fault");
         assert!(!remove(&disk, test_dir(), "f").expect("no fault"));
         disk.crash(&CrashOptions { data: Survival::Nothing, names: Survival::Nothing });
-        assert!(matches!(load(&disk, test_dir(), "f", FORMAT), Err(LoadError::Missing)));
+        assert_matches!(load(&disk, test_dir(), "f", FORMAT), Err(LoadError::Missing));
     }
 
     #[test]

@@ -1,5 +1,7 @@
 //! Authorization: every request and stream without the needed permission is rejected, with advice.
 
+use std::assert_matches;
+
 use anyhow::{Context, Result, bail};
 use quire_broker::Broker;
 use quire_protocol::ErrorCode;
@@ -41,7 +43,7 @@ async fn a_client_of_an_unsupported_release_is_refused_at_its_hello() -> Result<
     assert!(!refusal.error_code().is_retriable() && refusal.message.contains("upgrade"), "{refusal:?}");
     let status = client.rpc(request::Body::ClusterStatus(ClusterStatusRequest::default())).await?;
     assert_eq!(crate::support::error_code(status)?, ErrorCode::InvalidRequest);
-    assert!(matches!(hello("0.2.0").await?, response::Body::Hello(_)));
+    assert_matches!(hello("0.2.0").await?, response::Body::Hello(_));
     Ok(())
 }
 
@@ -130,7 +132,7 @@ async fn permission_covers_its_operation_and_prefix_until_revoked() -> Result<()
     admin.rpc(change_acl_request(AclOperation::Consume, "fl", false)).await?;
     assert_eq!(list_topic_names(&anonymous).await?, ["flights"]);
     let (_stream, opened) = anonymous.consume(flights, Start::Beginning, 1024).await?;
-    assert!(matches!(opened, Answer::Opened(_)), "{opened:?}");
+    assert_matches!(opened, Answer::Opened(_));
     let (_stream, rejected) = anonymous.consume(secret, Start::Beginning, 1024).await?;
     assert_eq!(expect_failure(rejected)?.code, ErrorCode::NotAuthorized);
     let (_stream, rejected) = anonymous.produce(flights).await?;
@@ -171,7 +173,7 @@ async fn describe_on_the_cluster_shows_the_status_but_no_plan_or_restart_warning
     let (_broker, _dir, admin, anonymous) = start_with_anonymous().await?;
     grant(&admin, Operation::Describe, ResourceType::Cluster, AclBinding::CLUSTER_NAME).await?;
     let status = anonymous.rpc(request::Body::ClusterStatus(ClusterStatusRequest::default())).await?;
-    assert!(matches!(status, response::Body::ClusterStatus(_)), "{status:?}");
+    assert_matches!(status, response::Body::ClusterStatus(_));
     for body in [
         request::Body::PlanRebalance(control::PlanRebalanceRequest::default()),
         request::Body::CheckInSync(control::CheckInSyncRequest::default()),
@@ -199,7 +201,7 @@ async fn a_reset_that_deletes_offsets_needs_delete_on_the_group() -> Result<()> 
     // The coordinator may still be loading.
     match anonymous.rpc(reset).await? {
         response::Body::Error(error) => assert_ne!(error.error_code(), ErrorCode::NotAuthorized),
-        done => assert!(matches!(done, response::Body::ResetOffsets(_)), "{done:?}"),
+        done => assert_matches!(done, response::Body::ResetOffsets(_)),
     }
     Ok(())
 }

@@ -1,5 +1,7 @@
 //! Produce, consume and control streams through a raw client: guarantees and rejections.
 
+use std::assert_matches;
+
 use anyhow::{Result, bail, ensure};
 use quire_protocol::batch::{BatchBuilder, Compression, Record, seal};
 use quire_protocol::rpc::control::{
@@ -206,7 +208,7 @@ async fn an_offset_out_of_range_names_the_range() -> Result<()> {
     assert_eq!(failure.code, ErrorCode::OffsetOutOfRange);
     assert_eq!((failure.log_start, failure.high_watermark), (Offset(0), Offset(3)));
     let (_, answer) = client.consume(partition, Start::Offset(Offset(3)), 0).await?;
-    assert!(matches!(answer, Answer::Opened(_)), "the end can be waited at: {answer:?}");
+    assert_matches!(answer, Answer::Opened(_), "the end can be waited at: {answer:?}");
     Ok(())
 }
 

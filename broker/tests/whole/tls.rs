@@ -1,5 +1,7 @@
 //! Authentication: by default, only certificates from the broker's own certificate authority are accepted.
 
+use std::assert_matches;
+
 use anyhow::Result;
 use prost::Message;
 use quire_broker::Broker;
@@ -54,13 +56,13 @@ async fn a_revoked_administrator_gets_no_certificate_on_a_stream_that_was_open()
     let bytes = Request { body: Some(certify.clone()) }.encode_to_vec();
     let (mut send, mut recv) = client.connection.open_bi().await?;
     send.write_all(&[&StreamKind::Rpc.prefix()[..], &(bytes.len() as u32).to_le_bytes()].concat()).await?;
-    assert!(matches!(client.rpc(certify).await?, response::Body::CertifyUser(_)));
+    assert_matches!(client.rpc(certify).await?, response::Body::CertifyUser(_));
 
     let revoke = ChangeUserRequest { name: "admin".into(), change: Some(Change::Revoke(true)) };
     client.rpc(request::Body::ChangeUser(revoke)).await?;
     // The connection may be closed by now, which also rejects the request.
     let _ = send.write_all(&bytes).await;
     let answer = read_response(&mut recv).await.ok().and_then(|response| response.body);
-    assert!(matches!(answer, None | Some(response::Body::Error(_))), "{answer:?}");
+    assert_matches!(answer, None | Some(response::Body::Error(_)));
     Ok(())
 }

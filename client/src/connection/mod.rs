@@ -737,6 +737,8 @@ fn alert_meaning(alert: u8) -> &'static str {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::profile::Profile;
 
@@ -786,9 +788,9 @@ mod tests {
     #[test]
     fn certificate_protocol_and_timeout_errors_differ() {
         let refused = error_for_close_code(0x100 + 48);
-        assert!(matches!(refused, Error::CertificateRefused { .. }), "{refused}");
+        assert_matches!(refused, Error::CertificateRefused { .. }, "{refused}");
         assert!(refused.to_string().contains("unknown authority") && !refused.is_retriable(), "{refused}");
-        assert!(matches!(error_for_close_code(0x100 + 120), Error::Protocol { .. }));
+        assert_matches!(error_for_close_code(0x100 + 120), Error::Protocol { .. });
         let gone = connection_error("a:1", &ConnectionError::TimedOut);
         assert!(gone.is_unreachable() && gone.is_retriable(), "{gone}");
     }

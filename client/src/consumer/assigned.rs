@@ -504,6 +504,7 @@ impl Consumer {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::task::Waker;
 
     use futures_util::FutureExt;
@@ -591,11 +592,11 @@ mod tests {
         let mut assigned = with_partitions(2);
         for _ in 0..3 {
             assigned.fail_fetcher(0, no_leader_error());
-            assert!(matches!(assigned.poll(), Poll::Ready(Err(error)) if error.is_retriable()));
+            assert_matches!(assigned.poll(), Poll::Ready(Err(error)) if error.is_retriable());
             assert!(assigned.is_read(0) && assigned.poll().is_pending());
         }
         assigned.fail_fetcher(0, corruption_error());
-        assert!(matches!(assigned.poll(), Poll::Ready(Err(_))));
+        assert_matches!(assigned.poll(), Poll::Ready(Err(_)));
         assert!(!assigned.is_read(0) && assigned.is_read(1));
         assert!(assigned.seek(test_partition(0), Offset(3)) && assigned.is_read(0));
     }
@@ -616,7 +617,7 @@ mod tests {
         let monitor = assigned.monitor();
         let counters = || (monitor.stats().received, monitor.stats().lag);
         let poll_records = |assigned: &mut AssignedPartitions, count| {
-            (0..count).for_each(|_| assert!(matches!(assigned.poll(), Poll::Ready(Ok(_)))));
+            (0..count).for_each(|_| assert_matches!(assigned.poll(), Poll::Ready(Ok(_))));
         };
         assert_eq!(counters(), (0, 12), "two partitions at offset 3 of 9");
         assigned.receive(test_partition(0), 3, 2, |_| true);
@@ -696,7 +697,7 @@ mod tests {
         for change in 0..4 {
             let mut assigned = with_partitions(1);
             assigned.fail_fetcher(0, corruption_error());
-            assert!(matches!(assigned.poll(), Poll::Ready(Err(_))));
+            assert_matches!(assigned.poll(), Poll::Ready(Err(_)));
             assert_eq!(assigned.consumer.unfinished, 0);
             match change {
                 0 => assert!(assigned.pause(test_partition(0))),

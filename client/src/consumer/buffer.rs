@@ -274,6 +274,8 @@ impl State {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use futures_util::FutureExt;
     use quire_protocol::frame::Chain;
     use quire_transport::PollOnWake;
@@ -306,11 +308,11 @@ mod tests {
         }
         let mut turns = Vec::new();
         while let Some(slot) = next_changed_slot(&buffers) {
-            assert!(matches!(buffers.take(slot), TakeResult::Slice(_)));
+            assert_matches!(buffers.take(slot), TakeResult::Slice(_));
             turns.push(slot);
         }
         assert_eq!(turns, [0, 1, 0, 0]);
-        assert!(matches!(buffers.take(0), TakeResult::Nothing(FetchStatus::Reading)));
+        assert_matches!(buffers.take(0), TakeResult::Nothing(FetchStatus::Reading));
     }
 
     #[test]
@@ -319,9 +321,9 @@ mod tests {
         buffers.put(0, 0, test_slice(10));
         buffers.set_status(0, 0, FetchStatus::Ended);
         assert_eq!(next_changed_slot(&buffers), Some(0));
-        assert!(matches!(buffers.take(0), TakeResult::Slice(_)));
+        assert_matches!(buffers.take(0), TakeResult::Slice(_));
         assert_eq!(next_changed_slot(&buffers), Some(0), "there is still its end to be seen");
-        assert!(matches!(buffers.take(0), TakeResult::Nothing(FetchStatus::Ended)));
+        assert_matches!(buffers.take(0), TakeResult::Nothing(FetchStatus::Ended));
         assert_eq!(next_changed_slot(&buffers), None);
     }
 

@@ -410,6 +410,8 @@ impl Drop for Cursor {
 
 #[cfg(test)]
 pub(super) mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::fixtures::{seal_frame, test_partition};
     use quire_protocol::batch::{BatchBuilder, Compactable, Record};
@@ -463,14 +465,14 @@ pub(super) mod tests {
     fn records_before_the_start_are_skipped() {
         for compression in [Compression::None, Compression::Lz4, Compression::Zstd] {
             let mut cursor = test_cursor(4, StopBound::default());
-            assert!(matches!(cursor.next(), CursorStep::SliceNeeded { used: 0 }));
+            assert_matches!(cursor.next(), CursorStep::SliceNeeded { used: 0 });
             let slice = test_slice(0, 3, compression);
             let length = slice.frames.len();
             cursor.load_slice(slice);
             let (offsets, then) = drain_offsets(&mut cursor);
             assert_eq!(offsets, [4, 5, 6, 7, 8]);
-            assert!(matches!(then, CursorStep::SliceNeeded { used } if used == length));
-            assert!(matches!(cursor.next(), CursorStep::SliceNeeded { used: 0 }), "memory is returned once");
+            assert_matches!(then, CursorStep::SliceNeeded { used } if used == length);
+            assert_matches!(cursor.next(), CursorStep::SliceNeeded { used: 0 }, "memory is returned once");
             assert_eq!(cursor.position(), Offset(9));
         }
     }
@@ -507,7 +509,7 @@ pub(super) mod tests {
         cursor.load_slice(compact_slice(test_slice(0, 3, Compression::None), |delta| delta == 0));
         let (offsets, then) = drain_offsets(&mut cursor);
         assert_eq!(offsets, [0, 3]);
-        assert!(matches!(then, CursorStep::Finished), "5 is gone, and what comes behind it is not asked for");
+        assert_matches!(then, CursorStep::Finished, "5 is gone, and what comes behind it is not asked for");
         assert_eq!(cursor.position(), Offset(5), "a group commits exactly its range");
     }
 
@@ -539,7 +541,7 @@ pub(super) mod tests {
     #[test]
     fn cursor_at_its_end_is_finished() {
         let at_end = StopBound { end: Some(Offset(5)), ..StopBound::default() };
-        assert!(matches!(test_cursor(5, at_end).next(), CursorStep::Finished));
+        assert_matches!(test_cursor(5, at_end).next(), CursorStep::Finished);
     }
 
     #[test]
@@ -548,7 +550,7 @@ pub(super) mod tests {
         cursor.load_slice(test_slice(0, 3, Compression::None));
         cursor.next();
         cursor.restart(Offset(7).into(), 1);
-        assert!(matches!(cursor.next(), CursorStep::SliceNeeded { used: 0 }));
+        assert_matches!(cursor.next(), CursorStep::SliceNeeded { used: 0 });
         cursor.load_slice(test_slice(6, 1, Compression::None));
         assert_eq!(drain_offsets(&mut cursor).0, [7, 8]);
     }

@@ -307,6 +307,8 @@ pub(super) fn record_bytes_max(record: &Record) -> usize {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use futures_util::FutureExt;
     use proptest::prelude::*;
@@ -435,7 +437,7 @@ mod tests {
         let _ = append(&mut accumulator, 10, Instant::now());
         assert_eq!(accumulator.close().len(), 1);
         let refused = accumulator.append(&Record::default(), 20, Timestamp(1), Instant::now);
-        assert!(matches!(refused, Err(SendError::Closed)));
+        assert_matches!(refused, Err(SendError::Closed));
     }
 
     proptest! {

@@ -529,6 +529,8 @@ fn deserialize_transport<'de, D: Deserializer<'de>>(deserializer: D) -> Result<O
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     fn test_profile() -> Profile {
@@ -564,7 +566,7 @@ mod tests {
         fs::write(default_path(folder.path()), "a\n").expect("the folder is ours");
         assert_eq!(Profile::load_in(folder.path(), None), Ok(test_profile()));
         let missing = Profile::load_in(folder.path(), Some("b")).expect_err("no such profile");
-        assert!(matches!(missing, ProfileError::Missing { .. }), "{missing}");
+        assert_matches!(missing, ProfileError::Missing { .. }, "{missing}");
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! A running client with default settings, whose topic another client changes.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use anyhow::Result;
@@ -21,17 +22,17 @@ async fn the_first_retry_sees_a_raised_limit_and_a_new_partition() -> Result<()>
     let admin = broker.client().admin();
     let producer = client.producer().build();
     let large = record(vec![0; 2_000_000]);
-    assert!(matches!(producer.send("t", large.clone()).await, Err(SendError::RecordTooLarge { .. })));
+    assert_matches!(producer.send("t", large.clone()).await, Err(SendError::RecordTooLarge { .. }));
     admin.alter_topic(TopicAlteration::new("t").set("max.message.bytes", "4194304")).await?;
     producer.send("t", large).await?;
 
     let mut transactional = client.producer().transactional("id").start().await?;
     let transaction = transactional.transaction().await?;
     transaction.send("t", record("a")).await?;
-    assert!(matches!(
+    assert_matches!(
         producer.send_to("t", partition(1), record("b")).await,
         Err(SendError::UnknownPartition { .. })
-    ));
+    );
     admin.alter_topic(TopicAlteration::new("t").partitions(2)).await?;
     transaction.send_to("t", partition(1), record("b")).await?;
     transaction.commit().await?;

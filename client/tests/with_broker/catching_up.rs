@@ -1,5 +1,6 @@
 //! How a program learns that it has caught up: a consumer's batches and check, and a member's first lag.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use quire_client::{ConsumeError, Consumer, Offset, Position, Record, TopicAlteration};
@@ -98,7 +99,7 @@ async fn consumer_with_a_failed_partition_has_not_caught_up() {
     let mut consumer = builder.build().await.expect("built");
 
     let gap = consumer.catch_up(9).await.expect_err("its start is deleted");
-    assert!(matches!(gap, ConsumeError::OffsetOutOfRange { .. }), "{gap}");
+    assert_matches!(gap, ConsumeError::OffsetOutOfRange { .. }, "{gap}");
     let stopped = consumer.catch_up(9).await.expect_err("it has stopped");
     assert!(stopped.to_string().contains("call recover"), "{stopped}");
     consumer.recover(gap).expect("not fatal");

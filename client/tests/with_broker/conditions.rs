@@ -1,5 +1,6 @@
 //! Conditional appends, and reads of one key.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -265,7 +266,7 @@ async fn a_leader_that_may_be_deposed_reports_no_conflict() {
     .await;
     let newer = Condition::last_offset("k", Offset(50));
     let error = producer.send_if("t", [Record::new("k", "v")], newer).await.expect_err("no quorum");
-    assert!(matches!(error, SendIfError::Send(SendError::DeliveryTimeout { .. })), "{error}");
+    assert_matches!(error, SendIfError::Send(SendError::DeliveryTimeout { .. }), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,5 +1,6 @@
 //! Waiting for a broker and its profile.
 
+use std::assert_matches;
 use std::time::{Duration, Instant};
 
 use quire_client::{Client, Error};
@@ -33,7 +34,7 @@ async fn waiting_ends_with_the_last_error() {
     let started = Instant::now();
     let connecting = Client::builder().profile(broker.profile()).wait_for_broker(SOME_ATTEMPTS).connect();
     let error = timeout(PATIENCE, connecting).await.expect("in time").expect_err("it is stopped");
-    assert!(matches!(error, Error::Unreachable { .. }), "{error}");
+    assert_matches!(error, Error::Unreachable { .. }, "{error}");
     assert!(started.elapsed() >= SOME_ATTEMPTS);
 }
 
@@ -43,5 +44,5 @@ async fn a_wrong_certificate_is_not_waited_for() {
     let builder = Client::builder().profile(theirs.profile()).address(ours.address().to_string());
     let connecting = builder.wait_for_broker(Duration::MAX).connect();
     let error = timeout(PATIENCE, connecting).await.expect("at once").expect_err("another cluster");
-    assert!(matches!(error, Error::CertificateRefused { .. }), "{error}");
+    assert_matches!(error, Error::CertificateRefused { .. }, "{error}");
 }

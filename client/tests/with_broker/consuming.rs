@@ -1,5 +1,6 @@
 //! Consuming: positions, merging by time, memory limits and seeks.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use futures_util::StreamExt;
@@ -70,9 +71,9 @@ async fn an_offset_out_of_range_is_refused_with_the_range() {
     assert_eq!(error.to_string(), expected);
     assert_eq!(error.code(), Some(ErrorCode::OffsetOutOfRange));
     let none = rig.client().consumer().topic("t").partitions([partition(1)]).build().await;
-    assert!(matches!(none, Err(ConsumeError::UnknownPartition { partitions: 1, .. })));
+    assert_matches!(none, Err(ConsumeError::UnknownPartition { partitions: 1, .. }));
     let empty = rig.client().consumer().topic("t").partitions([]).build().await;
-    assert!(matches!(empty, Err(ConsumeError::InvalidSettings(_))));
+    assert_matches!(empty, Err(ConsumeError::InvalidSettings(_)));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -100,7 +101,7 @@ async fn a_seek_goes_back_and_forth_and_revives_a_finished_consumer() {
         assert_eq!(consumer.next().await.expect("revived").expect("a record").offset, Offset(99));
         assert!(consumer.next().await.is_none());
         let beyond = consumer.seek(partition(0), Position::Offset(Offset(500))).await;
-        assert!(matches!(beyond, Err(ConsumeError::OffsetOutOfRange { .. })));
+        assert_matches!(beyond, Err(ConsumeError::OffsetOutOfRange { .. }));
     }
 }
 
@@ -196,7 +197,7 @@ async fn partition_limit_is_reported_at_once() {
     let mut third = consumer(2).build().await.expect("built");
     let refused = timeout(Duration::from_secs(10), third.next()).await.expect("at once");
     let refused = refused.expect("an error first").expect_err("no stream is left");
-    assert!(matches!(refused, ConsumeError::Broker(Error::TooManyPartitions { limit: 2, .. })), "{refused}");
+    assert_matches!(refused, ConsumeError::Broker(Error::TooManyPartitions { limit: 2, .. }), "{refused}");
     assert!(!refused.is_retriable() && refused.advice().contains("another client"));
     drop(reading.pop());
     producer.send_to("t", partition(2), record("b")).await.expect("acknowledged");

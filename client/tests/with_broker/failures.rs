@@ -1,5 +1,6 @@
 //! Brokers that are unreachable, restart, or belong to another cluster.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -157,7 +158,7 @@ async fn records_are_resent_after_an_idle_timeout() {
     let delivery = producer.enqueue("t", record("b")).await.expect("room");
     // As when a broker is killed: the connection is not closed.
     let lost = client.admin().list_topics().await.expect_err("nothing gets through");
-    assert!(matches!(lost, Error::ConnectionLost { .. }), "{lost}");
+    assert_matches!(lost, Error::ConnectionLost { .. }, "{lost}");
     relay.set_cut(false);
     let sent = timeout(HANG_TIMEOUT, delivery).await.expect("in time").expect("acknowledged");
     let arrived = timeout(HANG_TIMEOUT, consumer.next()).await.expect("in time");

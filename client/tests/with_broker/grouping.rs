@@ -1,5 +1,6 @@
 //! Consumer groups: assignment, commits and redelivery.
 
+use std::assert_matches;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -319,7 +320,7 @@ async fn a_seek_beyond_the_end_is_an_error_and_reading_continues_at_the_end() {
         assert!(consumer.seek("t", partition, Offset(1000)));
         assert!(!is_paused || consumer.resume("t", partition));
         let error = timeout(TIMEOUT, consumer.next()).await.expect("in time").expect_err("there is none");
-        assert!(matches!(error, ConsumeError::OffsetOutOfRange { .. }), "{error}");
+        assert_matches!(error, ConsumeError::OffsetOutOfRange { .. }, "{error}");
         produce_records(rig.client(), 1).await;
         assert_eq!(partition_and_offset(&next_record(&mut consumer).await), (0, end));
         consumer.commit_sync().await.expect("committed");

@@ -1,5 +1,6 @@
 //! Groups whose committed offsets are not in the log, as after a migration.
 
+use std::assert_matches;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::path::Path;
@@ -114,7 +115,7 @@ async fn a_member_that_seeks_beyond_the_end_commits_no_record_that_it_has_not_pr
     let mut consumer = join_group(&rig.client);
     assert_eq!(next_offset(&mut consumer).await.expect("a record"), 3);
     assert!(consumer.seek("t", PartitionIndex(0), Offset(100)));
-    assert!(matches!(next_offset(&mut consumer).await, Err(ConsumeError::OffsetOutOfRange { .. })));
+    assert_matches!(next_offset(&mut consumer).await, Err(ConsumeError::OffsetOutOfRange { .. }));
     consumer.leave().await.expect("it leaves");
     assert_eq!(process_one(&rig.client).await, 3);
 }

@@ -1,5 +1,6 @@
 //! Loops that applications write themselves: batches, chosen commits, errors that are not fatal, and drained revocations.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use futures_util::{StreamExt, TryStreamExt};
@@ -47,7 +48,7 @@ async fn new_group_reports_that_its_start_offset_was_deleted() {
     let new = rig.client().consumer().group("new").topics(["t"]).from(Position::Offset(Offset(1)));
     let mut member = new.start().await.expect("it starts");
     let gap = timeout(TIMEOUT, member.next()).await.expect("in time").expect_err("a gap");
-    assert!(matches!(gap, ConsumeError::OffsetOutOfRange { offset: Offset(1), .. }), "{gap}");
+    assert_matches!(gap, ConsumeError::OffsetOutOfRange { offset: Offset(1), .. }, "{gap}");
     assert_eq!(read_batches(&mut member, 1).await[0].offset, Offset(3));
 }
 
@@ -61,10 +62,7 @@ async fn transform_continues_behind_a_retention_gap_and_reports_it_at_its_end() 
         Ok::<_, ConsumeError>(())
     });
     let ended = timeout(TIMEOUT, transform).await.expect("in time");
-    assert!(
-        matches!(ended, Err(TransformError::Skipped(ConsumeError::OffsetOutOfRange { .. }))),
-        "{ended:?}"
-    );
+    assert_matches!(ended, Err(TransformError::Skipped(ConsumeError::OffsetOutOfRange { .. })));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -186,10 +184,7 @@ async fn cached_value_from_a_stream_is_an_error_and_a_slow_handler_is_none() {
     let ended = timeout(TIMEOUT, handlers.buffer_unordered(4).try_collect::<()>()).await;
 
     let error = ended.expect("in time").expect_err("the value is cached");
-    assert!(
-        matches!(&error, ConsumeError::ValueKept { record, .. } if record.offset == Offset(4)),
-        "{error}"
-    );
+    assert_matches!(&error, ConsumeError::ValueKept { record, .. } if record.offset == Offset(4), "{error}");
     assert!(error.is_fatal());
     assert_eq!(committed_records(rig.client()).await, 4);
 }

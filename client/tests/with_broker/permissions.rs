@@ -1,5 +1,6 @@
 //! Group permissions: errors name the missing permission and the command that grants it.
 
+use std::assert_matches;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -127,12 +128,12 @@ async fn group_name_with_line_break_is_rejected() {
     ];
     for builder in builders {
         let built = builder.clone().build();
-        assert!(matches!(built, Err(ConsumeError::InvalidSettings(_))), "{builder:?}");
+        assert_matches!(built, Err(ConsumeError::InvalidSettings(_)), "{builder:?}");
     }
     let why = member_builder(&two.admin, odd).build().expect_err("no group has the name").to_string();
     assert_eq!(why, "a group's name has '\\n'; all characters are allowed but control characters");
     let reset = two.admin.admin().reset_group(odd, &BTreeMap::new(), &BTreeSet::new()).await;
-    assert!(matches!(reset, Err(Error::InvalidRequest(_))), "{reset:?}");
+    assert_matches!(reset, Err(Error::InvalidRequest(_)));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -214,10 +215,7 @@ async fn a_key_is_read_with_consume_and_appended_to_with_produce() {
         async |topic| producer.send_if(topic, [Record::new("k", "v")], Condition::no_record("k")).await;
     assert!(two.guest.latest("read", "k").await.is_ok_and(|last| last.is_some()));
     let denied = append("read").await;
-    assert!(
-        matches!(&denied, Err(SendIfError::Send(error)) if error.code() == Some(ErrorCode::NotAuthorized)),
-        "{denied:?}"
-    );
+    assert_matches!(&denied, Err(SendIfError::Send(error)) if error.code() == Some(ErrorCode::NotAuthorized));
     assert!(append("written").await.is_err_and(|error| error.is_conflict()));
     let denied = two.guest.history("written", "k").await.expect_err("it may not consume");
     assert_eq!(denied.code(), Some(ErrorCode::NotAuthorized));

@@ -1,5 +1,6 @@
 //! Produced records are consumed in order, intact, and at their acknowledged offsets.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use quire_client::{
@@ -87,7 +88,7 @@ async fn large_values_pass_and_too_large_ones_are_refused_before_they_are_sent()
     let large: Vec<u8> = (0..1024 * 1024u32).map(|n| n.wrapping_mul(2_654_435_761) as u8).collect();
     producer.send("t", record(large.clone())).await.expect("1 MiB is allowed");
     let refused = producer.send("t", record(vec![0; 1024 * 1024 + 8192])).await.expect_err("more is not");
-    assert!(matches!(refused, SendError::RecordTooLarge { .. }), "{refused}");
+    assert_matches!(refused, SendError::RecordTooLarge { .. }, "{refused}");
     // The limit is the topic's.
     let wide = NewTopic::new("wide").config("max.message.bytes", (8 << 20).to_string());
     rig.client().admin().create_topic(wide).await.expect("created");
@@ -152,7 +153,7 @@ async fn a_producer_with_little_memory_waits_for_room() {
     assert_eq!(records.len(), 500);
     let too_large =
         rig.client().producer().memory_bytes(1_000).build().send("t", record(vec![0; 2_000])).await;
-    assert!(matches!(too_large, Err(SendError::RecordTooLarge { limit: 1_000, .. })));
+    assert_matches!(too_large, Err(SendError::RecordTooLarge { limit: 1_000, .. }));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -195,7 +196,7 @@ async fn closed_producer_rejects_and_dropped_one_fails_pending_records() {
     drop(dropped);
     assert_eq!(delivery.await, Err(SendError::Closed));
     let unknown = rig.client().producer().build().enqueue_to("t", partition(1), record("d")).await;
-    assert!(matches!(unknown, Err(SendError::UnknownPartition { partitions: 1, .. })));
+    assert_matches!(unknown, Err(SendError::UnknownPartition { partitions: 1, .. }));
 }
 
 /// This runtime sends nothing before the flush, like a broker that cannot keep up with the load.
@@ -252,7 +253,7 @@ fn a_delivery_ends_with_the_runtime_of_its_producer() {
         let ended = timeout(Duration::from_secs(10), delivery).await.expect("the delivery ends");
         assert_eq!(ended, Err(SendError::Closed));
         let later = producer.enqueue("t", record("b")).await;
-        assert!(matches!(later, Err(SendError::Closed)), "the worker is gone");
+        assert_matches!(later, Err(SendError::Closed), "the worker is gone");
         rig.stop().await;
     });
 }

@@ -1,5 +1,6 @@
 //! Groups that process a range and then end, and settings that cannot take effect.
 
+use std::assert_matches;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -163,7 +164,7 @@ async fn range_is_refused_if_the_group_is_outside_it_or_its_records_are_deleted(
     }
 
     rig.client().admin().trim_topic("t", [(partition(0), Offset(5))]).await.expect("trimmed");
-    assert!(matches!(start(9, 21, "new").await, Err(ConsumeError::TimeOutOfRange { .. })));
+    assert_matches!(start(9, 21, "new").await, Err(ConsumeError::TimeOutOfRange { .. }));
 }
 
 #[tokio::test(flavor = "multi_thread")]

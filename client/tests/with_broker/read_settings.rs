@@ -1,5 +1,6 @@
 //! The settings of consumers and replays: offsets for each partition, and extreme values.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use quire_client::{ConsumeError, NewTopic, Offset, Position, Speed, Timestamp};
@@ -39,9 +40,9 @@ async fn each_partition_starts_and_ends_at_its_own_offset() {
     assert_eq!(follower.try_next().await.expect("readable").expect("a record").value_str(), Some("10"));
 
     let beyond = consumer().start_offsets([at(0, 5)]).build().await;
-    assert!(matches!(beyond, Err(ConsumeError::OffsetOutOfRange { .. })));
+    assert_matches!(beyond, Err(ConsumeError::OffsetOutOfRange { .. }));
     let unknown = consumer().start_offsets([at(3, 0)]).build().await;
-    assert!(matches!(unknown, Err(ConsumeError::UnknownPartition { .. })));
+    assert_matches!(unknown, Err(ConsumeError::UnknownPartition { .. }));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -72,7 +73,7 @@ async fn extreme_speeds_and_gaps_play_or_are_refused() {
     let rig = twelve_records().await;
     let replay = |factor| rig.client.replay().topic("t").speed(Speed::Times(factor));
     for factor in [0.0, -1.0, f64::NAN, f64::INFINITY] {
-        assert!(matches!(replay(factor).build().await, Err(ConsumeError::InvalidSettings(_))));
+        assert_matches!(replay(factor).build().await, Err(ConsumeError::InvalidSettings(_)));
     }
     assert!(replay(1.0).records_max(0).build().await.expect("built").next().await.is_none());
 

@@ -1,5 +1,6 @@
 //! Groups whose start offsets come from the application's own database.
 
+use std::assert_matches;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -71,5 +72,5 @@ async fn pool_refuses_stored_offsets() {
 async fn group_refuses_the_offsets_of_a_plain_consumer() {
     let rig = start_with_ten_records().await;
     let plain = rig.client().consumer().topic("t").start_offsets([(crate::support::partition(0), Offset(3))]);
-    assert!(matches!(plain.group("g").build(), Err(ConsumeError::InvalidSettings(_))));
+    assert_matches!(plain.group("g").build(), Err(ConsumeError::InvalidSettings(_)));
 }

@@ -1,5 +1,6 @@
 //! Transactions against one broker: atomicity, fencing, offsets, and the operator's requests.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -107,7 +108,7 @@ async fn a_failed_send_aborts_the_transaction() {
         transaction.send("t", record("half")).await.expect("acknowledged");
         let _ignored = transaction.enqueue(topic, record("other half")).await;
         let error = transaction.commit().await.expect_err("a record failed");
-        assert!(matches!(error, TransactionError::Aborted(SendError::Broker(_))), "{error}");
+        assert_matches!(error, TransactionError::Aborted(SendError::Broker(_)), "{error}");
         assert_eq!((error.code(), error.is_retriable()), (Some(code), false), "{error}");
         commit_one(&mut producer, "whole").await;
     }
@@ -145,7 +146,7 @@ async fn a_new_producer_or_an_operator_fences_the_producer_for_good() {
             commit_one(&mut start_producer(&rig.client, "bank").await, "successor").await;
         }
         let error = transaction.commit().await.expect_err("it is fenced");
-        assert!(matches!(error, TransactionError::Fenced { is_outcome_unknown: false, .. }), "{error}");
+        assert_matches!(error, TransactionError::Fenced { is_outcome_unknown: false, .. }, "{error}");
         assert_eq!(zombie.transaction().await.err(), Some(error));
     }
     assert_eq!(committed_values(&rig.client, "t").await, ["successor"]);
@@ -181,11 +182,11 @@ async fn after_a_commit_without_a_response_only_another_commit_is_possible() {
     transaction.send("t", record("once")).await.expect("acknowledged");
     rig.stop().await;
     let error = transaction.commit().await.expect_err("no broker responds");
-    assert!(matches!(error, TransactionError::OutcomeUnknown(_)), "{error}");
+    assert_matches!(error, TransactionError::OutcomeUnknown(_), "{error}");
 
     rig.restart().await;
     let error = producer.transaction().await.expect_err("the commit is in doubt");
-    assert!(matches!(error, TransactionError::OutcomeUnknown(_)), "{error}");
+    assert_matches!(error, TransactionError::OutcomeUnknown(_), "{error}");
     wait_within(TIMEOUT, "it is committed", async || producer.retry_commit().await.is_ok()).await;
     assert!(producer.retry_commit().await.is_err(), "no commit is in doubt");
     commit_one(&mut producer, "twice").await;
@@ -213,7 +214,7 @@ async fn offsets_take_effect_with_their_transaction() {
     let mut transaction = producer.transaction().await.expect("it begins");
     let error = transaction.commit_offsets(&mut consumer).await.expect_err("it has not gone back");
     assert!(error.to_string().contains("seek_to_committed"), "{error}");
-    assert!(matches!(transaction.commit().await, Err(TransactionError::Aborted(_))));
+    assert_matches!(transaction.commit().await, Err(TransactionError::Aborted(_)));
 
     consumer.seek_to_committed().await.expect("fetched");
     assert_eq!(next_value(&mut consumer).await, "a");
@@ -228,7 +229,7 @@ async fn offsets_take_effect_with_their_transaction() {
     let mut transaction = producer.transaction().await.expect("it begins");
     let error = transaction.commit_offsets(&mut automatic).await.expect_err("it commits by itself");
     assert!(error.to_string().contains("commit_manually"), "{error}");
-    assert!(matches!(transaction.commit().await, Err(TransactionError::Aborted(_))));
+    assert_matches!(transaction.commit().await, Err(TransactionError::Aborted(_)));
 }
 
 #[tokio::test(flavor = "multi_thread")]

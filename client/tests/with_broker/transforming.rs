@@ -1,5 +1,6 @@
 //! Exactly once under faults: the consume-transform-produce loop, and transactions while brokers are killed.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -123,7 +124,7 @@ async fn the_loop_continues_the_work_of_dropped_and_fenced_instances() {
     zombie.wait_until_handled(10).await;
     let successor = Copier::start(&rig.client, "copier", OFTEN).await;
     let ended = zombie.task.await.expect("no panic");
-    assert!(matches!(ended, Err(TransformError::Transaction(TransactionError::Fenced { .. }))), "{ended:?}");
+    assert_matches!(ended, Err(TransformError::Transaction(TransactionError::Fenced { .. })));
     wait_for_output(&rig.client, 10).await;
     wait_within(TIMEOUT, "the offsets pass the markers", async || {
         let offsets = rig.client.admin().describe_group("copy").await.ok()?.offsets;
@@ -147,7 +148,7 @@ async fn a_handlers_error_aborts_and_a_lost_partition_is_read_again() {
             if handled < 4 { Ok(()) } else { Err("the fourth") }
         },
     );
-    assert!(matches!(failing.await, Err(TransformError::Handler("the fourth"))));
+    assert_matches!(failing.await, Err(TransformError::Handler("the fourth")));
     assert!(committed_values(&rig.client, "out").await.is_empty());
 
     let impatient = input(&rig.client).commit_interval(OFTEN).poll_interval(Duration::from_secs(1));
@@ -272,7 +273,7 @@ async fn producer_names_the_record_for_which_the_handler_failed() {
         if read.value_str() == Some("003") { Err("odd") } else { Ok(()) }
     };
     let ended = producer.transform(input(&rig.client), std::future::pending(), handler).await;
-    assert!(matches!(ended, Err(TransformError::Handler("odd"))), "{ended:?}");
+    assert_matches!(ended, Err(TransformError::Handler("odd")));
     assert_eq!(
         producer.failed_record().map(|record| (record.partition, record.offset)),
         Some((partition(1), Offset(1)))

@@ -1,5 +1,7 @@
 //! A log that starts inside a batch, for every way of reading it.
 
+use std::assert_matches;
+
 use quire_client::{
     Client, Condition, ConsumeError, NewTopic, Offset, Position, Record, SendIfError, Speed, Timestamp,
 };
@@ -39,7 +41,7 @@ async fn assert_starts_at_3(client: &Client) {
     assert_eq!(record_values(&client.history("t", "new").await.expect("it is read")).concat(), "345");
     let stale = Condition::last_offset("old", Some(Offset(1)));
     let refused = client.producer().build().send_if("t", [Record::new("old", "stale")], stale).await;
-    assert!(matches!(refused, Err(SendIfError::Conflict { current: None, .. })), "{refused:?}");
+    assert_matches!(refused, Err(SendIfError::Conflict { current: None, .. }));
 }
 
 #[tokio::test(flavor = "multi_thread")]

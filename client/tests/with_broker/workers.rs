@@ -1,5 +1,6 @@
 //! The worker pool: order, rebalances, shutdown, retries and dead letters.
 
+use std::assert_matches;
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -342,7 +343,7 @@ async fn pool_continues_behind_a_retention_gap_and_reports_it_at_its_end() {
         unlimited.drain_timeout(Duration::MAX).attempt_timeout(Duration::MAX).start(async |_| Ok(()));
     let pool = started.await.expect("it starts");
     let stats = until_stats(&pool, "the rest is processed", |stats| stats.processed == 2).await;
-    assert!(matches!(stats.last_read_error, Some(ConsumeError::OffsetOutOfRange { .. })), "{stats:?}");
+    assert_matches!(stats.last_read_error, Some(ConsumeError::OffsetOutOfRange { .. }));
     assert_eq!(stats.read_errors, 1);
     assert_eq!(pool.shutdown().await.err(), stats.last_read_error.map(quire_client::PoolError::Skipped));
     assert_eq!(committed_records(rig.client()).await, 5);

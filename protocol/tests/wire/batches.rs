@@ -1,5 +1,7 @@
 //! Batches round-trip under every compression, and damaged or forged ones are rejected.
 
+use std::assert_matches;
+
 use bytes::Bytes;
 use proptest::collection::vec;
 use proptest::option::of;
@@ -219,7 +221,7 @@ proptest! {
 fn a_batch_cut_short_or_continued_is_rejected() {
     let batch = build_batch(Compression::None, &[Record { value: Some("late".into()), ..Record::default() }]);
     for len in 0..batch.len() {
-        assert!(matches!(BatchHeader::check(&batch[..len]), Err(BatchError::Short { .. })), "{len} bytes");
+        assert_matches!(BatchHeader::check(&batch[..len]), Err(BatchError::Short { .. }), "{len} bytes");
     }
     let longer = [&batch[..], &[0]].concat();
     assert_eq!(BatchHeader::check(&longer), Err(BatchError::Length(longer.len() as i64)));
@@ -232,8 +234,9 @@ fn decompression_stops_at_the_cap() {
         // The data decompresses to more than any builder would accept.
         let bomb = compressed(compression, &zeros);
         assert!(bomb.len() < 8 * 1024 * 1024, "{compression:?}: a bomb is small");
-        assert!(
-            matches!(compression.decompress(&bomb), Err(CompressionError::TooLarge)),
+        assert_matches!(
+            compression.decompress(&bomb),
+            Err(CompressionError::TooLarge),
             "{compression:?} gave more than the cap"
         );
     }
@@ -253,7 +256,7 @@ fn exactly_the_cap_is_restored() {
 fn a_snappy_block_that_lies_about_its_length_is_rejected() {
     // A raw block whose preamble claims 64 MiB and which holds one literal byte.
     let lie = [0x80, 0x80, 0x80, 0x20, 0x00, b'x'];
-    assert!(matches!(Compression::Snappy.decompress(&lie), Err(CompressionError::Damaged(..))));
+    assert_matches!(Compression::Snappy.decompress(&lie), Err(CompressionError::Damaged(..)));
 }
 
 #[test]
@@ -268,16 +271,16 @@ fn records_beyond_a_limit_are_not_built() {
     let mut builder = BatchBuilder::new(Compression::None);
     let header = Header { key: String::new(), value: None };
     let decorated = Record { headers: vec![header; limits::RECORD_HEADERS_MAX + 1], ..Record::default() };
-    assert!(matches!(builder.push(&decorated, NOW), Err(EncodeError::TooManyHeaders(1_000_001))));
+    assert_matches!(builder.push(&decorated, NOW), Err(EncodeError::TooManyHeaders(1_000_001)));
     let huge =
         Record { value: Some(Bytes::from(vec![0; limits::BATCH_BYTES_MAX - 61])), ..Record::default() };
-    assert!(matches!(builder.push(&huge, NOW), Err(EncodeError::TooLarge { .. })));
+    assert_matches!(builder.push(&huge, NOW), Err(EncodeError::TooLarge { .. }));
     assert!(builder.is_empty(), "a refused record leaves nothing behind");
 
     let half = Record { value: Some(Bytes::from(vec![0; limits::BATCH_BYTES_MAX / 2])), ..Record::default() };
     builder.push(&half, NOW).expect("half a batch");
     builder.push(&half, NOW).expect("the builder does not know what the caller will push");
-    assert!(matches!(builder.finish(), Err(EncodeError::BatchTooLarge(_))));
+    assert_matches!(builder.finish(), Err(EncodeError::BatchTooLarge(_)));
 }
 
 #[test]
@@ -294,7 +297,7 @@ fn a_million_empty_records_are_read_and_one_more_is_rejected() {
 
     let claims_more =
         forged_batch(&batch[batch::HEADER_LEN..], Compression::Zstd, limits::BATCH_RECORDS_MAX as u32 + 1);
-    assert!(matches!(BatchHeader::parse(&claims_more), Err(BatchError::Count { .. })));
+    assert_matches!(BatchHeader::parse(&claims_more), Err(BatchError::Count { .. }));
 }
 
 #[test]
@@ -302,12 +305,9 @@ fn counts_that_lie_are_found_while_reading() {
     let batch = build_batch(Compression::None, &[Record::default(), Record::default()]);
     let body = &batch[batch::HEADER_LEN..];
     assert!(read_records(&forged_batch(body, Compression::None, 2)).is_ok());
-    assert!(matches!(
-        read_records(&forged_batch(body, Compression::None, 1)),
-        Err(RecordsError::LeftOver(_))
-    ));
-    assert!(matches!(
+    assert_matches!(read_records(&forged_batch(body, Compression::None, 1)), Err(RecordsError::LeftOver(_)));
+    assert_matches!(
         read_records(&forged_batch(body, Compression::None, 3)),
         Err(RecordsError::Malformed { index: 2, .. })
-    ));
+    );
 }

@@ -1,5 +1,7 @@
 //! Replicate messages round-trip, and arbitrary bytes decode or fail without a panic.
 
+use std::assert_matches;
+
 use proptest::prelude::*;
 use quire_protocol::archive::DeletedTimes;
 use quire_protocol::frame::Chain;
@@ -136,8 +138,8 @@ fn body_len_max_is_the_longest_body() {
 #[test]
 fn lengths_beyond_their_limit_are_rejected_before_anything_is_read() {
     let count = (limits::PROGRESS_ENTRIES_MAX as u32 + 1).to_le_bytes();
-    assert!(matches!(FollowerMessage::entries_len(3, &count), Err(StreamError::TooLong { .. })));
-    assert!(matches!(FollowerMessage::entries_len(3, &[0xff; 4]), Err(StreamError::TooLong { .. })));
+    assert_matches!(FollowerMessage::entries_len(3, &count), Err(StreamError::TooLong { .. }));
+    assert_matches!(FollowerMessage::entries_len(3, &[0xff; 4]), Err(StreamError::TooLong { .. }));
     for (length, is_allowed) in [(0, false), (1, true), (Frames::LENGTH_MAX as u32 + 1, false)] {
         let mut body = [0u8; 24];
         body[4..8].copy_from_slice(&u32::to_le_bytes(length));

@@ -1,5 +1,7 @@
 //! Stream messages round-trip, and arbitrary bytes decode or fail without a panic.
 
+use std::assert_matches;
+
 use proptest::prelude::*;
 use quire_protocol::batch::ProducerIdentity;
 use quire_protocol::condition::{AppendCondition, ConditionalAttempt, Conflict};
@@ -260,10 +262,10 @@ fn an_error_text_is_cut_at_its_limit_between_characters() {
 fn lengths_beyond_their_limit_are_rejected_before_anything_is_read() {
     let mut body = [0u8; 20];
     body[18..].copy_from_slice(&(limits::ERROR_TEXT_BYTES_MAX as u16 + 1).to_le_bytes());
-    assert!(matches!(Answer::text_len(4, &body), Err(StreamError::TooLong { .. })));
+    assert_matches!(Answer::text_len(4, &body), Err(StreamError::TooLong { .. }));
     let mut body = [0u8; 20];
     body[..4].copy_from_slice(&(Frames::LENGTH_MAX as u32 + 1).to_le_bytes());
-    assert!(matches!(Answer::decode(3, &body, &[]), Err(StreamError::TooLong { .. })));
+    assert_matches!(Answer::decode(3, &body, &[]), Err(StreamError::TooLong { .. }));
 }
 
 #[test]

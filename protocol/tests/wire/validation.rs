@@ -1,6 +1,7 @@
 //! The check of produced records accepts what Kafka accepts, and every reader reads what it accepts.
 //! `tests/kafka/oracle/scripts/batches.py` asks Apache Kafka about the same kinds of batches.
 
+use std::assert_matches;
 use std::io::Write;
 
 use bytes::BytesMut;
@@ -142,11 +143,9 @@ fn malformed_records_are_rejected() {
     for (name, body, count) in cases {
         for compression in COMPRESSIONS {
             let refused = validate_body(&compressed(compression, &body), compression, count);
-            assert!(
-                matches!(
-                    refused,
-                    Err(ValidationError::Records(RecordsError::Malformed { .. } | RecordsError::LeftOver(_)))
-                ),
+            assert_matches!(
+                refused,
+                Err(ValidationError::Records(RecordsError::Malformed { .. } | RecordsError::LeftOver(_))),
                 "{name}, {compression:?}: {refused:?}"
             );
         }
@@ -229,7 +228,7 @@ fn offsets_are_renumbered_unless_they_are_compressed() {
     );
     assert_eq!(header.len, batch.len());
     let refused = validate_body(&compressed(Compression::Gzip, &body), Compression::Gzip, 3);
-    assert!(matches!(refused, Err(ValidationError::Offsets)), "{refused:?}");
+    assert_matches!(refused, Err(ValidationError::Offsets));
 }
 
 #[test]
@@ -266,7 +265,7 @@ fn records_without_a_key_are_named_where_keys_are_needed() {
     let batch = build_batch(Compression::Snappy, &[keyed.clone(), keyless.clone(), keyed, keyless]);
     assert!(validate_and_read(&batch, RULES).is_ok());
     let refused = validate_and_read(&batch, RecordRules { needs_keys: true, ..RULES });
-    assert!(matches!(&refused, Err(ValidationError::Keyless(records)) if records == &[1, 3]), "{refused:?}");
+    assert_matches!(&refused, Err(ValidationError::Keyless(records)) if records == &[1, 3]);
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! One suite for both transports, on loopback: callers rely on the same behaviour from each.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -96,7 +97,7 @@ async fn a_rejection_is_readable_after_the_writes_fail(client: Connection, broke
         broker_send.write_all(b"why").await.expect("written");
         drop((broker_send, broker_recv));
         let error = send.write_all(&vec![0; 64 << 20]).await.expect_err("the broker has stopped reading");
-        assert!(matches!(error, WriteError::Stopped(_)), "{error}");
+        assert_matches!(error, WriteError::Stopped(_), "{error}");
         assert_eq!(read_to_end(&mut recv).await, b"why");
     }
 }
@@ -124,7 +125,7 @@ async fn a_reset_is_no_regular_end(client: Connection, broker: Connection) {
 
     let ((_send, mut recv), (mut broker_send, _broker_recv)) = open(&client, &broker).await;
     broker_send.reset(CODE);
-    assert!(matches!(recv.read(&mut [0]).await, Err(ReadError::Reset(_))));
+    assert_matches!(recv.read(&mut [0]).await, Err(ReadError::Reset(_)));
 }
 
 /// A producer without acknowledgements does this.
@@ -144,14 +145,14 @@ async fn a_waiting_reader_notices_the_end_of_its_connection(client: Connection, 
     let mut byte = [0];
     let close = async { client.close(CODE, b"") };
     let ((), read, ()) = tokio::join!(throttled.abandoned(), reading.read(&mut byte), close);
-    assert!(matches!(read, Err(ReadError::ConnectionLost(_))), "{read:?}");
+    assert_matches!(read, Err(ReadError::ConnectionLost(_)));
 }
 
 async fn a_dropped_stream_stops_the_writer(client: Connection, broker: Connection) {
     let (at_client, (mut broker_send, _broker_recv)) = open(&client, &broker).await;
     drop(at_client);
     broker_send.stopped().await;
-    assert!(matches!(broker_send.write_all(b"late").await, Err(WriteError::Stopped(_))));
+    assert_matches!(broker_send.write_all(b"late").await, Err(WriteError::Stopped(_)));
 }
 
 /// HTTP/2 libraries take many resets for an attack, and close the connection.
@@ -389,7 +390,7 @@ async fn tcp_handshake_errors_are_those_of_quic() {
         endpoint.accept(server, tls_configs().1.into(), SETTINGS),
     );
     assert_eq!(alert(connected.expect_err("another authority")), 42, "bad certificate");
-    assert!(matches!(accepted, Err(ConnectionError::ConnectionClosed(_))), "{accepted:?}");
+    assert_matches!(accepted, Err(ConnectionError::ConnectionClosed(_)));
 }
 
 /// Opens a stream, and returns its halves at the client and at the broker.

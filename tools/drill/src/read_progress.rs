@@ -41,6 +41,7 @@ impl ReadProgress {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::time::Duration;
 
     use tokio::time::{Instant, sleep};
@@ -71,7 +72,7 @@ mod tests {
     async fn retries_that_get_no_further_time_out() {
         let started = Instant::now();
         let result = read_slowly((0..100).map(|count| (0, count % 3))).await;
-        assert!(matches!(result, Err(FinalReadError::TimedOut)), "{result:?}");
+        assert_matches!(result, Err(FinalReadError::TimedOut));
         assert_eq!(started.elapsed(), 3 * PAUSE + FINAL_READ_TIMEOUT);
     }
 }

@@ -147,6 +147,8 @@ async fn classify_addresses(
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use quire_command::failure::Exit;
 
     use super::*;
@@ -171,8 +173,8 @@ mod tests {
         ] {
             assert_eq!(target(free).await, ProfileTarget::Free, "{free}");
         }
-        assert!(matches!(target("127.0.0.1:9460,127.0.0.1:9450").await, ProfileTarget::Running(_)));
-        assert!(matches!(target("127.0.0.1:9440,log-2.example.org:9440").await, ProfileTarget::Remote(_)));
+        assert_matches!(target("127.0.0.1:9460,127.0.0.1:9450").await, ProfileTarget::Running(_));
+        assert_matches!(target("127.0.0.1:9440,log-2.example.org:9440").await, ProfileTarget::Remote(_));
     }
 
     #[tokio::test]

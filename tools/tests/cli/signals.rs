@@ -1,5 +1,6 @@
 //! The effects of Ctrl-C and SIGTERM.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use quire_test_support::block_until;
@@ -154,5 +155,5 @@ fn shutdown_does_not_wait_for_killed_client() {
     let (_, last) = dev.stop();
     assert!(last.contains("clean (") && !last.contains("did not receive all their answers"), "{last}");
     let ends = Vec::from_iter(last.lines().filter(|line| line.contains("client disconnected")));
-    assert!(matches!(ends[..], [end] if end.ends_with("reason=closed")), "{last}");
+    assert_matches!(ends[..], [end] if end.ends_with("reason=closed"), "{last}");
 }

@@ -1,5 +1,6 @@
 //! Every way to read a range of time, compared with a filter over the whole log.
 
+use std::assert_matches;
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
@@ -234,7 +235,7 @@ impl Rig {
                 match next {
                     Ok(record) => read.push(place(record.partition, record.offset)),
                     Err(error) => {
-                        assert!(matches!(error, ConsumeError::TimeOutOfRange { .. }), "{error}");
+                        assert_matches!(error, ConsumeError::TimeOutOfRange { .. }, "{error}");
                         is_reported = true;
                         consumer.recover(error).expect("it continues");
                     }

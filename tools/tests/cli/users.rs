@@ -1,5 +1,6 @@
 //! `quire user`, and an administrator who is locked out.
 
+use std::assert_matches;
 use std::fs::{self, File};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -107,7 +108,7 @@ fn the_password_prompt_hides_the_input_and_restores_echo_after_ctrl_c() {
     interrupted.wait_for_text("generate one): ");
     interrupted.press(b"half\x03");
     // A test run in the background passes an ignored SIGINT on. The command then fails instead of dying.
-    assert!(matches!(interrupted.wait_for_exit(), None | Some(1)));
+    assert_matches!(interrupted.wait_for_exit(), None | Some(1));
     assert!(interrupted.is_canonical(), "echo is on again");
 }
 

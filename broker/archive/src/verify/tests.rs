@@ -1,5 +1,7 @@
 //! Builds small archives, checks their stored form, and damages them.
 
+use std::assert_matches;
+
 use bytes::Bytes;
 use futures_util::FutureExt;
 use quire_protocol::batch::{BatchBuilder, BatchHeader, Compression, Record};
@@ -160,7 +162,7 @@ fn every_altered_byte_and_missing_object_is_named_with_its_offsets() {
             // `verify` also checks the frames, but a read relies on the blocks' hashes.
             if name == "b" && position < 3 * frame_len {
                 let read = load_blocks(bucket, &entry, &blocks).now_or_never();
-                assert!(matches!(read, Some(Err(_))), "byte {position}");
+                assert_matches!(read, Some(Err(_)), "byte {position}");
             }
         }
         for replacement in [

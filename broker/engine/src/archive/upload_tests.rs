@@ -1,5 +1,6 @@
 //! Checks which jobs and proposals a leader's machine asks for.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use quire_protocol::archive::{ArchiveHead, ObjectRef};
@@ -166,7 +167,7 @@ fn damage_that_a_job_meets_starts_a_check_of_all_objects() {
         ArchiveJob::Expire { before: None, keep_bytes: None },
         Err(UploadCause::Damaged("a page".to_owned())),
     );
-    assert!(matches!(leader.due_after(MS), Some(ArchiveJob::Check { below: None, .. })));
+    assert_matches!(leader.due_after(MS), Some(ArchiveJob::Check { below: None, .. }));
 }
 
 #[test]

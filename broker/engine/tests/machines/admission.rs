@@ -1,5 +1,7 @@
 //! Which transactional batches and markers a partition appends, and that its state equals a replay of the log.
 
+use std::assert_matches;
+
 use proptest::prelude::*;
 use quire_engine::producer::{
     MarkerCheck, ProducerBatch, ProducerDescription, ProducerLimits, ProducerOwner, ProducerStates,
@@ -91,7 +93,7 @@ fn only_the_first_batch_of_a_transaction_needs_the_coordinator() {
     assert_eq!(partition.send(batch(1, 0, 0, 1), None), Err(Refusal::NotEnlisted { producer: ONE }));
     assert_eq!(partition.send(batch(1, 0, 0, 1), Some(1)), APPENDED);
     assert_eq!(partition.send(batch(1, 0, 1, 1), None), APPENDED);
-    assert!(matches!(partition.send(batch(1, 0, 0, 1), None), Ok(SequenceCheck::Duplicate(_))));
+    assert_matches!(partition.send(batch(1, 0, 0, 1), None), Ok(SequenceCheck::Duplicate(_)));
     assert_eq!(partition.send(batch(1, 1, 0, 1), None), Err(Refusal::NotEnlisted { producer: ONE }));
     assert_eq!(partition.send_plain(batch(1, 0, 2, 1)), Err(Refusal::TransactionOpen { producer: ONE }));
     assert_eq!(partition.open_since(1), Some(0));
@@ -170,15 +172,15 @@ fn a_marker_with_a_later_epoch_fences_and_restarts_the_sequences() {
     let mut partition = Partition::new();
     assert_eq!(partition.send(batch(1, 0, 0, 1), Some(1)), APPENDED);
     assert_eq!(partition.end(marker(1, 1, 1)), MarkerCheck::Append);
-    assert!(matches!(partition.send(batch(1, 0, 1, 1), Some(2)), Err(Refusal::Fenced { .. })));
-    assert!(matches!(partition.send(batch(1, 1, 1, 1), Some(2)), Err(Refusal::OutOfOrder { .. })));
+    assert_matches!(partition.send(batch(1, 0, 1, 1), Some(2)), Err(Refusal::Fenced { .. }));
+    assert_matches!(partition.send(batch(1, 1, 1, 1), Some(2)), Err(Refusal::OutOfOrder { .. }));
     assert_eq!(partition.producer(1).map(|known| (known.epoch.0, known.last_sequence)), Some((1, None)));
     let unknown = partition.states.admit_transactional(
         &batch(2, 0, 1, 1),
         UnknownProducerPolicy::ReportGap,
         Some(TransactionNumber(1)),
     );
-    assert!(matches!(unknown, Err(Refusal::OutOfOrder { expected: Sequence::ZERO, .. })));
+    assert_matches!(unknown, Err(Refusal::OutOfOrder { expected: Sequence::ZERO, .. }));
 }
 
 #[test]

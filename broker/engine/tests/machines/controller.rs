@@ -2,6 +2,7 @@
 //!
 //! Run with `RECORD=1` to regenerate `testdata/controller.txt`.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
@@ -270,7 +271,7 @@ fn conflicting_record_leaves_the_image_unchanged() {
 #[test]
 fn records_round_trip_and_malformed_ones_are_rejected() {
     assert_eq!(Record::decode(&[]), Err(DecodeError::Unknown));
-    assert!(matches!(Record::decode(&[0xff; 9]), Err(DecodeError::Malformed(_))));
+    assert_matches!(Record::decode(&[0xff; 9]), Err(DecodeError::Malformed(_)));
     let confirmed = Record::TopicDeletionConfirmed { id: TopicId([1; 16]), broker: BrokerId(3) };
     let mut bytes = confirmed.encode();
     assert_eq!(Record::decode(&bytes), Ok(confirmed));

@@ -1,5 +1,6 @@
 //! Each topic is spread evenly, whatever the brokers hold already.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::ops::Range;
 
@@ -82,7 +83,7 @@ fn new_topic_and_added_partitions_are_spread_evenly() {
         let mut cluster = Cluster::new(seed, true);
         let mut partitions = cluster.create("t", 30, cluster.brokers);
         let gaps = cluster.gaps("t");
-        assert!(matches!(gaps, (..=1, ..=1)), "seed {seed}: {gaps:?}");
+        assert_matches!(gaps, (..=1, ..=1), "seed {seed}: {gaps:?}");
         for _ in 0..4 {
             partitions += cluster.up_to(4);
             let alter =
@@ -90,7 +91,7 @@ fn new_topic_and_added_partitions_are_spread_evenly() {
             cluster.controller.commit(Request::AlterTopic(alter));
             // Existing replicas stay, and the broker whose turn it is to lead may already hold one more than the others.
             let gaps = cluster.gaps("t");
-            assert!(matches!(gaps, (..=1, ..=2)), "seed {seed}, {partitions} partitions: {gaps:?}");
+            assert_matches!(gaps, (..=1, ..=2), "seed {seed}, {partitions} partitions: {gaps:?}");
         }
     }
 }
@@ -127,7 +128,7 @@ fn rebalance_and_removal_of_a_broker_spread_each_topic_evenly() {
         }
         for topic in before.topics() {
             let gaps = cluster.gaps(&topic.name);
-            assert!(matches!(gaps, (..=1, ..=1)), "seed {seed}, {}: {gaps:?}", topic.name);
+            assert_matches!(gaps, (..=1, ..=1), "seed {seed}, {}: {gaps:?}", topic.name);
         }
     }
 }
@@ -158,10 +159,10 @@ fn full_and_fenced_brokers_are_avoided() {
     controller.commit(Request::FenceBroker { broker: BrokerId(3), epoch: 1 });
     controller.commit(create_request("t", 12, Some(2)));
     assert_eq!(held(&controller, "t", 0..4), [2, 11, 11, 0]);
-    assert!(matches!(
+    assert_matches!(
         controller.decide(create_request("u", 1, Some(4))),
         Err(Refusal::BrokerPartitions { .. })
-    ));
+    );
 }
 
 #[test]

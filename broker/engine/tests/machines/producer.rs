@@ -1,5 +1,6 @@
 //! A partition's idempotent producer state: each rule by itself, then all against a model of the log.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 
 use proptest::prelude::*;
@@ -234,7 +235,7 @@ fn producer_epoch_survives_truncation_of_its_first_batch() {
     let _ = partition.produce(batch(1, 1, 0, 1));
     assert_eq!(partition.states.truncate(Offset(1)), TruncationOutcome::Exact);
     partition.log.truncate(1);
-    assert!(matches!(partition.produce(batch(1, 0, 1, 1)), Err(Refusal::Fenced { .. })));
+    assert_matches!(partition.produce(batch(1, 0, 1, 1)), Err(Refusal::Fenced { .. }));
     assert_eq!(partition.produce(batch(1, 1, 0, 1)), APPENDED);
 }
 
@@ -253,7 +254,7 @@ fn producers_age_by_time_and_not_by_retention() {
     assert_eq!(partition.states.len(), 1);
     partition.states.expire(Timestamp(1000));
     assert!(partition.states.is_empty());
-    assert!(matches!(partition.produce(batch(1, 0, 3, 1)), Err(Refusal::UnknownProducer { .. })));
+    assert_matches!(partition.produce(batch(1, 0, 3, 1)), Err(Refusal::UnknownProducer { .. }));
 }
 
 #[test]
@@ -275,7 +276,7 @@ fn unknown_kafka_producer_may_start_at_any_sequence() {
     assert_eq!(partition.produce(batch(1, 3, 711, 1)), out_of_order_error(1, 710, 711));
     // After an error a client bumps its own epoch.
     assert_eq!(partition.produce(batch(1, 4, 0, 1)), APPENDED);
-    assert!(matches!(partition.produce(batch(1, 3, 710, 1)), Err(Refusal::Fenced { .. })));
+    assert_matches!(partition.produce(batch(1, 3, 710, 1)), Err(Refusal::Fenced { .. }));
 }
 
 /// A client that gets a sequence error bumps its epoch, and resends every unacknowledged batch.
@@ -318,9 +319,9 @@ fn new_producer_evicts_the_least_recently_active_one() {
     assert_eq!(partition.produce(batch(3, 0, 1, 1)), APPENDED);
     assert_eq!(partition.produce(batch(9, 0, 0, 1)), APPENDED);
     assert_eq!(partition.states.len(), 4);
-    assert!(matches!(partition.produce(batch(1, 0, 1, 1)), Err(Refusal::UnknownProducer { .. })));
+    assert_matches!(partition.produce(batch(1, 0, 1, 1)), Err(Refusal::UnknownProducer { .. }));
     for id in [3, 0, 2, 9] {
-        assert!(matches!(partition.produce(batch(id, 0, 0, 1)), Ok(SequenceCheck::Duplicate(_))), "{id}");
+        assert_matches!(partition.produce(batch(id, 0, 0, 1)), Ok(SequenceCheck::Duplicate(_)), "{id}");
     }
 }
 
@@ -343,10 +344,7 @@ fn maximum_producer_state_fits_a_snapshot() {
     let last = limits.window as u32 - 1;
     for id in 0..limits.producers as u64 {
         let again = states.admit(&batch(id, 0, last, 1), UnknownProducerPolicy::Reject);
-        assert!(
-            matches!(again, Ok(SequenceCheck::Duplicate(_))),
-            "the last batch of each is known: {again:?}"
-        );
+        assert_matches!(again, Ok(SequenceCheck::Duplicate(_)), "the last batch of each is known: {again:?}");
     }
     for id in 0..limits.producers as u64 {
         states.on_appended(&batch(1_000_000 + id, 0, 0, 1), &frame(end, 1, 0));
@@ -394,7 +392,7 @@ fn a_postponed_batch_that_is_a_duplicate_does_not_block_its_successor() {
     let mut partition = Partition { unknown: UnknownProducerPolicy::Append, ..Partition::with_batches(1) };
     partition.states.postpone(&batch(1, 0, 0, 1), ErrorCode::NotEnoughReplicas);
     assert_eq!(partition.produce(batch(1, 0, 0, 1)), partition.duplicate_of(0));
-    assert!(matches!(partition.produce(batch(1, 0, 2, 1)), Err(Refusal::Postponed { .. })));
+    assert_matches!(partition.produce(batch(1, 0, 2, 1)), Err(Refusal::Postponed { .. }));
     assert_eq!(partition.produce(batch(1, 0, 1, 1)), APPENDED);
 }
 

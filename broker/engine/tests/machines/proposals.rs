@@ -1,5 +1,6 @@
 //! The controller on a log that rejects, loses, repeats, reorders and delays entries, and changes leaders.
 
+use std::assert_matches;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
@@ -106,14 +107,12 @@ fn requests_see_pending_records_and_respond_after_their_commit() {
     assert_eq!((orders.after, orders.serial), (flights.serial, flights.serial + 1));
     let answered = responses(single.commit(1, Some(flights)));
     let exists = Refusal::TopicExists { name: "flights".into() };
-    assert!(
-        matches!(&answered[..], [(2, Ok(_)), (3, Err(ProposalError::Refused(refusal)))] if *refusal == exists)
-    );
-    assert!(matches!(responses(single.commit(1, Some(orders)))[..], [(4, Ok(_))]));
-    assert!(matches!(
+    assert_matches!(&answered[..], [(2, Ok(_)), (3, Err(ProposalError::Refused(refusal)))] if *refusal == exists);
+    assert_matches!(responses(single.commit(1, Some(orders)))[..], [(4, Ok(_))]);
+    assert_matches!(
         responses(single.propose(topic_request("orders")))[..],
         [(5, Err(ProposalError::Refused(_)))]
-    ));
+    );
 }
 
 #[test]
@@ -122,7 +121,7 @@ fn decisions_of_an_ended_term_either_commit_or_fail_definitely() {
     let (flights, orders) = (single.append(topic_request("flights")), single.append(topic_request("orders")));
     assert_eq!(single.handle_input(Input::Follows), [], "the outcome is not known yet");
     assert_eq!(single.propose(topic_request("late")), [failure_action(4, ProposalError::NotActive)]);
-    assert!(matches!(responses(single.commit(1, Some(flights)))[..], [(2, Ok(_))]), "the log had it");
+    assert_matches!(responses(single.commit(1, Some(flights)))[..], [(2, Ok(_))], "the log had it");
     let actions = single.commit(2, None);
     assert_eq!(actions, [failure_action(3, ProposalError::NotApplied)], "the log went on without it");
     assert_eq!(single.commit(2, Some(orders)), [], "a late entry is ignored");
@@ -172,7 +171,7 @@ fn second_rejected_append_does_not_fail_a_newer_decision() {
     single.handle_input(refused(&first));
     let third = single.append(topic_request("c"));
     assert_eq!(single.handle_input(refused(&second)), []);
-    assert!(matches!(responses(single.commit(1, Some(third)))[..], [(4, Ok(_))]));
+    assert_matches!(responses(single.commit(1, Some(third)))[..], [(4, Ok(_))]);
 }
 
 #[test]

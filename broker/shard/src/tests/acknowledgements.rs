@@ -1,5 +1,7 @@
 //! When acknowledgements are sent, in which order, and what they guarantee.
 
+use std::assert_matches;
+
 use quire_engine::{Random, SplitMix64};
 use quire_protocol::topic_config::Sync;
 use quire_storage::disk::{CrashOptions, Operation, Survival};
@@ -75,7 +77,7 @@ fn streams_share_one_write_and_one_sync_per_round() {
     rig.run_all();
     let trace = rig.disk.take_trace();
     let operations: Vec<_> = trace.iter().map(|event| &event.operation).collect();
-    assert!(matches!(operations[..], [Operation::Write(..), Operation::Sync(_)]), "{operations:?}");
+    assert_matches!(operations[..], [Operation::Write(..), Operation::Sync(_)]);
     for (at, stream) in streams.iter_mut().enumerate() {
         assert_eq!(stream.take_offsets(), [Ok(at as u64 + 1)]);
     }

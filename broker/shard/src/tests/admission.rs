@@ -1,5 +1,7 @@
 //! Transactional batches and markers, on a leader and on a follower.
 
+use std::assert_matches;
+
 use bytes::Bytes;
 use quire_engine::controller::image::undeletion::Undeletion;
 use quire_engine::producer::UnknownProducerPolicy;
@@ -159,7 +161,7 @@ fn a_batch_that_a_change_of_leader_rejected_holds_back_the_later_ones() {
         rig.run_round(events);
         rig.apply_and_run(configure(single_replica(LeaderEpoch(3))));
         let rejection = stream.take_offsets();
-        assert!(matches!(rejection[..], [Err(code)] if code.is_retriable()), "{rejection:?}");
+        assert_matches!(rejection[..], [Err(code)] if code.is_retriable());
         assert_eq!(rig.submit_and_run([rig.transactional_batch(1, Some(1))]), rejection);
         let retries = [rig.transactional_batch(0, Some(1)), rig.transactional_batch(1, None)];
         assert_eq!(rig.submit_and_run(retries), [Ok(0), Ok(1)]);
@@ -259,7 +261,7 @@ fn a_marker_from_before_a_restart_is_truncated_with_a_rebuild_in_the_pool() {
     rig.open();
     let message = LeaderMessage::Diverging { slot: connect(&mut rig), epoch: LeaderEpoch(1), end: Offset(1) };
     rig.apply(Event::FromLeader { leader: OTHER, message, frames: FetchedFrames(Vec::new()) });
-    assert!(matches!(rig.tasks.back(), Some((_, Task::RebuildAndTruncate { .. }))), "{:?}", rig.job_kinds());
+    assert_matches!(rig.tasks.back(), Some((_, Task::RebuildAndTruncate { .. })), "{:?}", rig.job_kinds());
     let assignment = single_replica(LeaderEpoch(4));
     rig.apply_and_run(Event::Configure { partition: PARTITION, assignment, config: Arc::default() });
     assert_eq!(rig.submit_and_run([rig.transactional_batch(1, None), rig.marker(1)]), [Ok(1), Ok(2)]);

@@ -1,5 +1,7 @@
 //! Scheduling of compaction, and handling of the damage that it finds.
 
+use std::assert_matches;
+
 use quire_protocol::topic_config::CleanupPolicy;
 use quire_storage::disk::Fault;
 
@@ -33,7 +35,7 @@ impl Rig {
         let mut stream = Stream::new(Acks::All);
         for number in 0..100 {
             self.apply_and_run(self.keyed_produce_to(id, &stream, ["a", "b"][number % 2], 3_000));
-            assert!(matches!(stream.take_offsets()[..], [Ok(_)]));
+            assert_matches!(stream.take_offsets()[..], [Ok(_)]);
         }
     }
 

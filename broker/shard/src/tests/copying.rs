@@ -1,5 +1,7 @@
 //! A mirror's requests, and the writes that a mirror refuses.
 
+use std::assert_matches;
+
 use bytes::{Bytes, BytesMut};
 use quire_engine::controller::image::mirrors::MirrorState::{self, Copying, Promoting, Writable};
 use quire_engine::controller::image::mirrors::Truncation;
@@ -205,7 +207,7 @@ fn replica_does_not_lead_if_its_truncation_finds_damage() {
     rig.apply_and_run(Event::Configure { partition: PARTITION, assignment, config: Arc::new(config()) });
 
     assert_eq!(rig.handle().reader().end_offset(), Offset(6));
-    assert!(matches!(*rig.handle().state(), PartitionState::Corrupt { .. }));
+    assert_matches!(*rig.handle().state(), PartitionState::Corrupt { .. });
     assert!(!rig.handle().role().is_leading);
     assert!(rig.shard.take_outgoing().iter().any(|it| matches!(it, Outgoing::ReportSuspect { .. })));
 }

@@ -1,5 +1,6 @@
 //! Full disks, failed syncs and damaged logs: the errors that clients get, and how the partition recovers.
 
+use std::assert_matches;
 use std::sync::Mutex;
 
 use quire_engine::replication::Replica;
@@ -126,7 +127,7 @@ fn failed_sync_stops_writes_and_acks() {
     rig.run_all();
     let failed = [Err(ErrorCode::StorageFailed)];
     assert_eq!((stream.take_offsets(), other.take_offsets()), (failed.to_vec(), failed.to_vec()));
-    assert!(matches!(*rig.handle().state(), PartitionState::Failed { .. }));
+    assert_matches!(*rig.handle().state(), PartitionState::Failed { .. });
 
     rig.disk.take_trace();
     let mut late = Stream::new(Acks::All);
@@ -251,7 +252,7 @@ fn log_opened_on_a_full_disk_is_read_only_until_there_is_space() {
     rig.produce_and_run(&Stream::new(Acks::All), "one");
     rig.disk.kill();
     let mut rig = Rig::on_disk(rig.disk.clone(), TopicConfig::default());
-    assert!(matches!(*rig.handle().state(), PartitionState::Failed { .. }));
+    assert_matches!(*rig.handle().state(), PartitionState::Failed { .. });
     assert_eq!(rig.shard.write_blocker(), Some(WriteBlocker::DiskFull));
     assert!(!rig.read_offsets().is_empty());
     assert_eq!(rig.produce_once("too early"), [Err(ErrorCode::StorageFailed)]);
@@ -268,7 +269,7 @@ fn a_failed_write_fails_its_batches() {
     let mut rig = Rig::with_first_record(TopicConfig::default());
     rig.disk.inject(Fault::WriteFails { nth: 1 });
     assert_eq!(rig.produce_once("one"), [Err(ErrorCode::StorageFailed)]);
-    assert!(matches!(*rig.handle().state(), PartitionState::Failed { .. }));
+    assert_matches!(*rig.handle().state(), PartitionState::Failed { .. });
 }
 
 #[test]
@@ -374,9 +375,9 @@ fn failed_open_is_retried() {
     let mut rig = Rig::unopened(disk, TopicConfig::default(), LeaderEpoch(1));
     rig.disk.inject(Fault::FewDescriptors { count: 0 });
     rig.open();
-    assert!(matches!(*rig.shared.state(), PartitionState::Failed { .. }), "no descriptor is free");
+    assert_matches!(*rig.shared.state(), PartitionState::Failed { .. }, "no descriptor is free");
     rig.advance_and_run(RETENTION_INTERVAL);
-    assert!(matches!(*rig.shared.state(), PartitionState::Failed { .. }), "there still is none");
+    assert_matches!(*rig.shared.state(), PartitionState::Failed { .. }, "there still is none");
 
     rig.disk.heal();
     rig.advance_and_run(RETENTION_INTERVAL);
@@ -441,7 +442,7 @@ fn metadata_that_catches_up_with_the_log_ends_the_wait() {
     rig.disk.kill();
     rig.disk.heal();
     let mut rig = Rig::with_epoch(rig.disk.fork(2), TopicConfig::default(), LeaderEpoch(0));
-    assert!(matches!(*rig.handle().state(), PartitionState::Outdated { .. }));
+    assert_matches!(*rig.handle().state(), PartitionState::Outdated { .. });
     rig.apply(configure(TopicConfig::default()));
     assert_eq!(*rig.handle().state(), PartitionState::Online);
     rig.run_all();

@@ -1,5 +1,7 @@
 //! Checks that slow kinds of jobs do not delay the others.
 
+use std::assert_matches;
+
 use quire_storage::disk::Disk;
 use quire_storage::{JobOptions, NewBatch};
 
@@ -47,7 +49,7 @@ fn a_file_job_does_not_wait_behind_a_log_that_is_opened_or_a_key_lookup() {
     let (events, done) = crossbeam_channel::unbounded();
     queue.submit(PARTITION, Task::Job(job), &back(events));
     let event = done.recv_timeout(Duration::from_secs(20)).expect("the job is done");
-    assert!(matches!(event, Event::Done(PARTITION, TaskDone::Job(_))), "{event:?}");
+    assert_matches!(event, Event::Done(PARTITION, TaskDone::Job(_)));
     drop((receiver, queue));
     flushers.join();
 }

@@ -1,5 +1,7 @@
 //! Idle logs write a checkpoint only if it is needed. Logs take turns for that, also when they exceed the recovery budget.
 
+use std::assert_matches;
+
 use super::*;
 
 const PAUSE: Duration = Duration::from_millis(100);
@@ -30,7 +32,7 @@ fn append_value(rig: &mut Rig, log: &PartitionHandle, value: &str) {
     let permit = rig.budget.clone().try_acquire_owned().expect("a large budget");
     let request = produce_request(log, &test_batch(value), stream.acks, permit, stream.reply.clone());
     rig.apply_and_run(Event::Produce(log.id(), request));
-    assert!(matches!(stream.take_offsets()[..], [Ok(_)]));
+    assert_matches!(stream.take_offsets()[..], [Ok(_)]);
 }
 
 /// Returns the wait until the shard's next round, and the partitions that start a job in it.

@@ -1,5 +1,6 @@
 //! A shard whose logs use the broker's journal.
 
+use std::assert_matches;
 use std::path::Path;
 
 use quire_protocol::topic_config::Sync;
@@ -95,7 +96,7 @@ fn records_that_a_failed_sync_lost_come_back_from_the_journal_and_are_not_damage
         what: "zeros".to_owned(),
     };
     rig.apply_and_run(Event::ReadFailed { partition: PARTITION, error });
-    assert!(matches!(*rig.handle().state(), PartitionState::Failed { .. }));
+    assert_matches!(*rig.handle().state(), PartitionState::Failed { .. });
     rig.disk.set_full_when_synced(false);
     rig.advance_and_run(RETENTION_INTERVAL);
     assert_eq!(*rig.handle().state(), PartitionState::Online);
@@ -128,7 +129,7 @@ fn a_lost_write_that_a_reader_finds_before_the_sync_comes_back_from_the_journal(
     let (mut rig, _journal) = with_journaled_record();
     rig.disk.set_full_when_synced(true);
     lose_journaled_record(&mut rig);
-    assert!(matches!(*rig.handle().state(), PartitionState::Failed { .. }));
+    assert_matches!(*rig.handle().state(), PartitionState::Failed { .. });
 
     rig.disk.set_full_when_synced(false);
     rig.advance_and_run(RETENTION_INTERVAL);
@@ -140,7 +141,7 @@ fn a_lost_write_that_a_reader_finds_before_the_sync_comes_back_from_the_journal(
 fn the_journal_keeps_a_lost_write_that_no_sync_reports() {
     let (mut rig, journal) = with_journaled_record();
     lose_journaled_record(&mut rig);
-    assert!(matches!(*rig.handle().state(), PartitionState::Failed { .. }));
+    assert_matches!(*rig.handle().state(), PartitionState::Failed { .. });
     assert!(journal.used_bytes() > 0);
 
     rig.disk.kill();

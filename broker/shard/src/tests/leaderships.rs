@@ -1,5 +1,7 @@
 //! What happens to pending batches and followers when a leader epoch ends.
 
+use std::assert_matches;
+
 use quire_engine::replication::Replica;
 use quire_protocol::replicate::{Follow, FollowerMessage, LeaderMessage, Progress};
 
@@ -148,10 +150,7 @@ fn follower_without_credit_is_accepted_but_gets_no_frames() {
     let wanted = Follow { credit: 0, last_epoch: None, ..follow_request(2, 1, Offset::ZERO) };
     let sent = exchange(&mut rig, FollowerMessage::Follow(wanted));
     let accepted = |next: &Next| matches!(next, Next::Send { message: LeaderMessage::Accepted { .. }, .. });
-    assert!(
-        matches!(&sent[..], [Next::Send { message: LeaderMessage::Removals { .. }, .. }, last] if accepted(last)),
-        "{sent:?}"
-    );
+    assert_matches!(&sent[..], [Next::Send { message: LeaderMessage::Removals { .. }, .. }, last] if accepted(last));
     let ends = (Offset::ZERO, Offset::ZERO);
     let granted = Progress { slot: wanted.slot, credit: 10_000, log_end: ends.0, durable_end: ends.1 };
     let sent = exchange(&mut rig, FollowerMessage::Progress(vec![granted]));
@@ -175,12 +174,9 @@ fn follow_request_ends_with_its_leader_epoch() {
         other => panic!("{other:?}"),
     });
     let sent: Vec<_> = sent.collect();
-    assert!(
-        matches!(
-            sent[..2],
-            [LeaderMessage::Removals { .. }, LeaderMessage::Accepted { from: Offset(1), .. }]
-        ),
-        "{sent:?}"
+    assert_matches!(
+        sent[..2],
+        [LeaderMessage::Removals { .. }, LeaderMessage::Accepted { from: Offset(1), .. }]
     );
     assert_eq!(sent[2..], [LeaderMessage::Refused { slot: 1, code: ErrorCode::NotLeader }]);
 }
@@ -193,13 +189,13 @@ fn a_replica_whose_sync_found_no_space_is_opened_again_as_after_a_crash() {
     rig.produce(&stream, "one");
     rig.disk.set_full_when_synced(true);
     rig.run_all();
-    assert!(matches!(*rig.handle().state(), PartitionState::Failed { .. }));
+    assert_matches!(*rig.handle().state(), PartitionState::Failed { .. });
     assert_eq!(rig.shard.write_blocker(), Some(WriteBlocker::DiskFull));
     rig.advance(RETENTION_INTERVAL);
     rig.run_round([]);
     assert_eq!(rig.read_offsets(), [0], "what is committed can be read meanwhile");
     rig.run_all();
-    assert!(matches!(*rig.handle().state(), PartitionState::Failed { .. }), "it would fail again");
+    assert_matches!(*rig.handle().state(), PartitionState::Failed { .. }, "it would fail again");
     assert_eq!((rig.read_offsets(), rig.shard.write_blocker()), (vec![0], Some(WriteBlocker::DiskFull)));
 
     rig.disk.set_full_when_synced(false);

@@ -1,5 +1,7 @@
 //! Opening, retention, deletion, closing.
 
+use std::assert_matches;
+
 use quire_engine::replication::Replica;
 use quire_protocol::topic_config::Sync;
 
@@ -281,7 +283,7 @@ fn failed_partition_has_no_deadline() {
     let mut rig = rig_with_overdue_sync();
     rig.disk.inject(quire_storage::disk::Fault::SyncFails { nth: 1 });
     rig.run_all();
-    assert!(matches!(*rig.shared.state(), PartitionState::Failed { .. }));
+    assert_matches!(*rig.shared.state(), PartitionState::Failed { .. });
     rig.run_round([]);
     assert_eq!(rig.shard.deadline(), Some(rig.shard.retention_due));
 }

@@ -1,5 +1,7 @@
 //! When small batches wait for the commit that is under way.
 
+use std::assert_matches;
+
 use super::*;
 use crate::leader::linger::LINGER_MAX;
 
@@ -10,7 +12,7 @@ fn after_commits(mut rig: Rig, millis: &[u64]) -> (Rig, Stream) {
         rig.produce(&stream, "timed");
         rig.advance(Duration::from_millis(*millis));
         commit(&mut rig);
-        assert!(matches!(stream.take_offsets()[..], [Ok(_)]));
+        assert_matches!(stream.take_offsets()[..], [Ok(_)]);
     }
     assert_eq!(appended_by(&mut rig, |rig| rig.produce(&stream, "under way")), 1, "a lone batch never waits");
     (rig, stream)

@@ -1,5 +1,7 @@
 //! Idempotent producers: each batch is appended once, however often it is resent.
 
+use std::assert_matches;
+
 use quire_engine::producer::ProducerOwner;
 use quire_protocol::batch::{self, ProducerIdentity};
 use quire_protocol::frame::Chain;
@@ -330,7 +332,7 @@ fn a_shortage_that_ends_a_rebuild_fails_the_replica_until_it_is_reopened() {
     rig.disk.heal();
     rig.apply_and_run(Event::Done(PARTITION, TaskDone::Truncated(job.run(), rebuilt)));
     let state = rig.handle().state();
-    assert!(matches!(*state, PartitionState::Failed { .. }), "{state:?}");
+    assert_matches!(*state, PartitionState::Failed { .. });
 
     rig.advance_and_run(RETENTION_INTERVAL);
     assert_eq!(*rig.handle().state(), PartitionState::Online);
@@ -347,8 +349,8 @@ fn damage_that_ends_a_rebuild_makes_the_replica_suspect() {
     let message = LeaderMessage::Diverging { slot: connect(&mut rig), epoch: LeaderEpoch(1), end: Offset(9) };
     from_leader(&mut rig, message, Vec::new());
     let state = rig.handle().state();
-    assert!(matches!(*state, PartitionState::Corrupt { .. }), "{state:?}");
-    assert!(matches!(rig.shard.take_outgoing()[..], [Outgoing::ReportSuspect { partition: PARTITION, .. }]));
+    assert_matches!(*state, PartitionState::Corrupt { .. });
+    assert_matches!(rig.shard.take_outgoing()[..], [Outgoing::ReportSuspect { partition: PARTITION, .. }]);
 }
 
 #[test]
@@ -362,12 +364,12 @@ fn state_that_a_hole_cut_short_is_not_described_after_the_repair_is_given_up() {
     rig.damage_first_segment();
     rig.open();
     let state = rig.handle().state();
-    assert!(matches!(*state, PartitionState::Repairing { .. }), "{state:?}");
+    assert_matches!(*state, PartitionState::Repairing { .. });
     assert!(!rig.describes_producers());
 
     rig.apply_and_run(Event::Damaged { partition: PARTITION, what: "the repair failed".to_owned() });
     let state = rig.handle().state();
-    assert!(matches!(*state, PartitionState::Corrupt { .. }), "{state:?}");
+    assert_matches!(*state, PartitionState::Corrupt { .. });
     assert!(!rig.describes_producers());
 }
 

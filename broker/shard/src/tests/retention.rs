@@ -1,5 +1,7 @@
 //! How closely retention follows its limits, in topics that set no limits of segments.
 
+use std::assert_matches;
+
 use quire_protocol::topic_config::CleanupPolicy;
 
 use super::*;
@@ -18,7 +20,7 @@ fn kept_up_to(bytes: u64) -> TopicConfig {
 impl Rig {
     /// Writes a record of `bytes`, and lets the next check of retention run.
     fn write_and_check(&mut self, bytes: usize) {
-        assert!(matches!(self.produce_once(&"x".repeat(bytes))[..], [Ok(_)]));
+        assert_matches!(self.produce_once(&"x".repeat(bytes))[..], [Ok(_)]);
         self.advance_and_run(RETENTION_INTERVAL);
     }
 

@@ -1,5 +1,7 @@
 //! The rate and interval of scrubbing, and handling of the damage that it finds.
 
+use std::assert_matches;
+
 use super::*;
 
 const OPTIONS: ScrubOptions =
@@ -108,8 +110,8 @@ fn read_error_is_damage_only_if_replicated() {
         rig.advance(OPTIONS.interval);
         rig.scrub_round();
     }
-    assert!(matches!(*rig.handle().state(), PartitionState::Corrupt { .. }));
-    assert!(matches!(rig.shard.take_outgoing()[..], [Outgoing::ReportSuspect { partition: PARTITION, .. }]));
+    assert_matches!(*rig.handle().state(), PartitionState::Corrupt { .. });
+    assert_matches!(rig.shard.take_outgoing()[..], [Outgoing::ReportSuspect { partition: PARTITION, .. }]);
     let mut refused = Stream::new(Acks::All);
     rig.produce(&refused, "one more");
     assert_eq!(refused.take_offsets(), [Err(ErrorCode::NotLeader)], "another may take it");

@@ -1,5 +1,7 @@
 //! Suspect replicas: when they are reported, may lead, and are trusted again.
 
+use std::assert_matches;
+
 use quire_engine::replication::Replica;
 use quire_protocol::replicate::{Follow, FollowerMessage, LeaderMessage};
 use quire_protocol::topic_config::Sync;
@@ -158,7 +160,7 @@ fn log_failure_without_a_leader_is_reported() {
     assert!(!rig.reports_suspect());
     rig.disk.inject(Fault::SyncFails { nth: 1 });
     rig.run_all();
-    assert!(matches!(*rig.handle().state(), PartitionState::Failed { .. }), "{:?}", rig.handle().state());
+    assert_matches!(*rig.handle().state(), PartitionState::Failed { .. }, "{:?}", rig.handle().state());
     assert!(rig.shared.is_suspect() && rig.reports_suspect());
 }
 
@@ -214,7 +216,7 @@ fn damage_that_the_survey_missed_is_reported_again_and_needs_another_election() 
     let mut rig = Rig::leaderless();
     assert!(!rig.survey_finds_damage());
     assert_eq!(rig.reported_epochs([damage_found(), unclean_election(3)]), [2, 3]);
-    assert!(matches!(*rig.handle().state(), PartitionState::Corrupt { .. }), "the log is not rebuilt");
+    assert_matches!(*rig.handle().state(), PartitionState::Corrupt { .. }, "the log is not rebuilt");
 
     rig.configure(two_replicas(None, 4, false));
     assert!(rig.survey_finds_damage());

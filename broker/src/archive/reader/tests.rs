@@ -1,5 +1,7 @@
 //! The clock is paused, so a sleep only lets the other tasks run until they all wait.
 
+use std::assert_matches;
+
 use quire_archive::{MemoryBucket, ObjectBuilder, store_manifest, store_page};
 use quire_protocol::archive::ArchiveHead;
 use quire_protocol::batch::{BatchBuilder, BatchHeader, Compression, Record};
@@ -106,7 +108,7 @@ async fn the_first_block_comes_with_its_footer_and_read_ahead_follows_progress()
     for (offset, requests) in [(20, 2), (21, 8)] {
         let before = bucket.counts().gets;
         bucket.stall();
-        assert!(matches!(cursor.block_at(&log, Offset(offset)), Ok(None)));
+        assert_matches!(cursor.block_at(&log, Offset(offset)), Ok(None));
         settle().await;
         assert_eq!(bucket.counts().gets - before, requests, "in flight at once");
         bucket.heal();
@@ -167,7 +169,7 @@ async fn fifty_readers_finish_within_a_small_cache_beside_stalled_ones() {
         async move { read(&mut ArchiveCursor::default(), &log, 2 * index..2 * index + 3).await }
     });
     let readers = futures_util::future::try_join_all(readers);
-    assert!(matches!(timeout(Duration::from_secs(3600), readers).await, Ok(Ok(_))));
+    assert_matches!(timeout(Duration::from_secs(3600), readers).await, Ok(Ok(_)));
     tokio::time::sleep(Duration::from_secs(60)).await;
     assert!(stalled.iter().all(ArchiveCursor::is_expired) && log.reader.budget.used() == 0);
     assert_eq!(read(&mut stalled[0], &log, 0..2).await, Ok(()));
@@ -232,7 +234,7 @@ async fn a_silent_bucket_and_a_head_that_is_behind_are_retriable() {
 async fn a_stop_ends_the_downloads_and_releases_the_bucket() {
     let (bucket, log) = archive(2, 2, 1, 256 * MIB).await;
     bucket.stall();
-    assert!(matches!(ArchiveCursor::default().block_at(&log, Offset::ZERO), Ok(None)));
+    assert_matches!(ArchiveCursor::default().block_at(&log, Offset::ZERO), Ok(None));
     settle().await;
     log.reader.stop();
     drop(log);

@@ -291,6 +291,8 @@ async fn respond_empty(incoming: Incoming, server: &ServerConfig, members: &Memb
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::tls::authority::PublicKey;
     use crate::tls::join_secret::JoinSecret;
@@ -377,10 +379,7 @@ mod tests {
         };
         assert_eq!(ask_member('s').await, empty_response("b:1", "a:1"));
         let refused = ask_member('t').await;
-        assert!(
-            matches!(&refused, MemberResponse::Failed(why) if why.contains("joining broker's secret differs")),
-            "{refused:?}"
-        );
+        assert_matches!(&refused, MemberResponse::Failed(why) if why.contains("joining broker's secret differs"));
     }
 
     /// Clients connected to a broker that had lost its disk. Their connections still held the port when it started, so it exited.
@@ -414,6 +413,6 @@ mod tests {
             connection.closed().await;
         })
         .await;
-        assert!(matches!(&reply, MemberResponse::Failed(why) if why.contains("does not prove")), "{reply:?}");
+        assert_matches!(&reply, MemberResponse::Failed(why) if why.contains("does not prove"));
     }
 }

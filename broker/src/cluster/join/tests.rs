@@ -1,5 +1,6 @@
 //! Tests of joining over loopback: the admission, and each error message.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
@@ -262,11 +263,11 @@ async fn unreachable_address_and_another_cluster_give_different_errors() {
     let free = std::net::UdpSocket::bind("127.0.0.1:0").expect("a port");
     let at = HostPort { host: "127.0.0.1".to_owned(), port: free.local_addr().expect("bound").port() };
     let error = join_with_token(JoinOptions { at, ..cluster.fresh_options() }).await.expect_err("nobody");
-    assert!(matches!(error, JoinError::Unreachable { .. }), "{error}");
+    assert_matches!(error, JoinError::Unreachable { .. }, "{error}");
 
     let dir = tempfile::tempdir().expect("a temporary folder");
     let alone = crate::Broker::builder().data_dir(dir.path()).shards(1).start().await.expect("started");
     let at = HostPort { host: "127.0.0.1".to_owned(), port: alone.address().port() };
     let error = join_with_token(JoinOptions { at, ..cluster.fresh_options() }).await.expect_err("another");
-    assert!(matches!(error, JoinError::OtherCluster { .. }), "{error}");
+    assert_matches!(error, JoinError::OtherCluster { .. }, "{error}");
 }

@@ -73,6 +73,7 @@ fn finished_result(call: &mut JoinHandle<Option<ReadAhead>>) -> Option<Option<Re
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::path::Path;
 
     use quire_protocol::batch::{BatchBuilder, BatchHeader, Compression, Record, TimestampType};
@@ -126,15 +127,15 @@ mod tests {
         let (reader, permits) = (log.reader(), Arc::new(Semaphore::new(1)));
         let mut ahead = ReadAheadState::default();
         ahead.prefetch_if_due(&permits, &reader, Offset(0));
-        assert!(matches!(ahead, ReadAheadState::Off), "it never waited");
+        assert_matches!(ahead, ReadAheadState::Off, "it never waited");
         ahead.start(Offset(0));
         ahead.prefetch_if_due(&permits, &reader, Offset(0));
         finish_call(&mut ahead).await;
         ahead.prefetch_if_due(&permits, &reader, Offset(0));
-        assert!(matches!(ahead, ReadAheadState::Requested(_)), "requested once");
+        assert_matches!(ahead, ReadAheadState::Requested(_), "requested once");
         ahead.prefetch_if_due(&permits, &reader, log.end_offset());
         finish_call(&mut ahead).await;
-        assert!(matches!(ahead, ReadAheadState::Off), "nothing old is left");
+        assert_matches!(ahead, ReadAheadState::Off, "nothing old is left");
         assert_eq!(permits.available_permits(), 1);
     }
 
@@ -146,9 +147,9 @@ mod tests {
         let mut ahead = ReadAheadState::default();
         ahead.start(Offset(0));
         ahead.prefetch_if_due(&permits, &reader, Offset(0));
-        assert!(matches!(ahead, ReadAheadState::Requested(_)));
+        assert_matches!(ahead, ReadAheadState::Requested(_));
         drop(permit);
         ahead.prefetch_if_due(&permits, &reader, Offset(0));
-        assert!(matches!(ahead, ReadAheadState::InProgress(_)));
+        assert_matches!(ahead, ReadAheadState::InProgress(_));
     }
 }

@@ -1,5 +1,6 @@
 //! A three-node quorum under failures.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -29,7 +30,7 @@ async fn any_node_can_propose_and_reads_its_own_writes() {
         node.propose(create_request(&name)).await.expect("the quorum is whole");
         assert!(node.image().topic_named(&name).is_some(), "the proposer reads its own write");
         let refused = node.propose(create_request(&name)).await;
-        assert!(matches!(refused, Err(ProposeError::Refused(_))), "{refused:?}");
+        assert_matches!(refused, Err(ProposeError::Refused(_)));
     }
     cluster.wait_for_same_image().await;
     let quorum = cluster.nodes[2].quorum();
@@ -75,7 +76,7 @@ async fn node_with_a_failed_log_reports_no_leader_and_the_quorum_continues() {
     cluster.wait_until("its log does not fail", || failed.quorum().has_failed).await;
     assert_eq!(failed.quorum().leader, None, "it would send heartbeats");
     let refused = failed.propose(create_request("late")).await;
-    assert!(matches!(refused, Err(ProposeError::Failed { .. })), "{refused:?}");
+    assert_matches!(refused, Err(ProposeError::Failed { .. }));
     create_with_retries(&cluster.nodes[2], "later").await;
     assert!(!cluster.nodes[2].quorum().has_failed);
 }
@@ -127,13 +128,10 @@ async fn isolated_leader_commits_nothing_and_reports_an_unknown_outcome() {
         create_with_retries(&cluster.nodes[1], "kept")
     );
     let () = kept;
-    assert!(matches!(lost, Err(ProposeError::Unknown { .. })), "{lost:?}");
+    assert_matches!(lost, Err(ProposeError::Unknown { .. }));
     assert_eq!(cluster.topic_names(0), Vec::<String>::new(), "nothing uncommitted is shown");
     let refused = cluster.nodes[0].propose(create_request("later")).await;
-    assert!(
-        matches!(refused, Err(ProposeError::Unavailable { .. } | ProposeError::Unknown { .. })),
-        "{refused:?}"
-    );
+    assert_matches!(refused, Err(ProposeError::Unavailable { .. } | ProposeError::Unknown { .. }));
     let active = cluster.wait_for_controller(&[1, 2]).await;
     let term = cluster.nodes[active].quorum().term;
     cluster.mesh.heal();

@@ -1,5 +1,6 @@
 //! Runs openraft's storage suite, and tests that a node which may have lost votes or entries cannot start.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
@@ -107,9 +108,9 @@ async fn node_that_lost_its_vote_or_log_does_not_start() {
     assert!(error(&no_node).contains("its files are gone"), "{}", error(&no_node));
     let again =
         format_directory(Arc::new(no_node.clone()), &metadata_dir(), 7).expect_err("its log is another's");
-    assert!(matches!(again, FormatError::Journal(_)), "{again:?}");
+    assert_matches!(again, FormatError::Journal(_));
     let again = format_directory(Arc::new(fork(5)), &metadata_dir(), 7).expect_err("it is a node's");
-    assert!(matches!(again, FormatError::Formatted { .. }), "{again:?}");
+    assert_matches!(again, FormatError::Formatted { .. });
     open(&fork(6)).map(drop).expect("an intact directory opens");
 }
 
@@ -177,7 +178,7 @@ async fn interrupted_format_can_be_repeated() {
         if !matches!(stopped, Ok(Ok(()))) {
             let again = format_directory(Arc::new(disk.clone()), &metadata_dir(), 8);
             // The interrupted format may have completed its last step.
-            assert!(matches!(again, Ok(()) | Err(FormatError::Formatted { .. })), "{again:?}");
+            assert_matches!(again, Ok(()) | Err(FormatError::Formatted { .. }));
         }
         open(&disk).map(drop).expect("it is formatted");
     }

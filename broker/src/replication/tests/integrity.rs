@@ -1,6 +1,7 @@
 //! Lost and suspect replicas leave the ISR, do not lead, refetch their log, and then regain trust.
 //! A replica with a hole is repaired in place.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::path::Path;
 
@@ -97,7 +98,7 @@ pub(super) async fn read_all(handle: &PartitionHandle) -> Result<(), ErrorCode> 
         match reader.read(next, 4096, end, Residency::Any) {
             Ok(slice) => next = slice.next_offset,
             Err(error) => {
-                assert!(matches!(error, ReadError::Corrupt { .. }), "{error}");
+                assert_matches!(error, ReadError::Corrupt { .. }, "{error}");
                 return Err(handle.read_failed(error).await.code);
             }
         }

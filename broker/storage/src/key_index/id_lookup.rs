@@ -195,6 +195,8 @@ fn select(seed: &HashSeed, tail: &[Entry], ids: &[Bytes]) -> Selection {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use quire_protocol::batch::Record;
     use quire_protocol::condition::ID_HEADER;
 
@@ -251,7 +253,7 @@ mod tests {
         let last = reader.last_record_of_key(b"41", Offset::MAX).expect("indexed");
         assert_eq!(last.map(|record| record.offset), Some(Offset(41)));
         let refused = reader.first_offsets_of_ids(&[id(1000)], Offset::MAX);
-        assert!(matches!(refused, Err(KeyLookupError::Building { .. })), "{refused:?}");
+        assert_matches!(refused, Err(KeyLookupError::Building { .. }));
 
         // The report starts an update, as the opening of a log does.
         index.has_damaged_run.store(true, std::sync::atomic::Ordering::Release);

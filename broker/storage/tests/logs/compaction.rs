@@ -1,5 +1,6 @@
 //! After any interruption, a compacted log keeps its offsets and each key's latest value, unless deleted.
 
+use std::assert_matches;
 use std::path::Path;
 use std::time::Duration;
 
@@ -751,7 +752,7 @@ fn compaction_reports_damage_and_changes_nothing() {
         let _ = log.log.complete(job.run());
     }
     let damage = log.log.take_compaction_error().expect("the damage is reported");
-    assert!(matches!(damage, quire_storage::ReadError::Corrupt { .. }), "{damage}");
+    assert_matches!(damage, quire_storage::ReadError::Corrupt { .. }, "{damage}");
     assert!(log.log.take_compaction_error().is_none(), "once");
     assert_eq!(log.segment_count(), 4);
 }

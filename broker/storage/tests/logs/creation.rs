@@ -1,5 +1,6 @@
 //! A log is created once and durably. If it disappears, opening it fails instead of yielding an empty log.
 
+use std::assert_matches;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -48,7 +49,7 @@ fn lose_power(disk: &SimDisk) {
 fn vanished_log_is_not_recreated() {
     let disk = SimDisk::new(1);
     let error = open_existing(&disk).expect_err("nothing is there");
-    assert!(matches!(&error, OpenError::Missing { directory } if directory == Path::new(DIR)), "{error}");
+    assert_matches!(&error, OpenError::Missing { directory } if directory == Path::new(DIR), "{error}");
     assert!(error.to_string().contains(DIR), "{error}");
     assert!(disk.list(Path::new(DIR)).is_err(), "looking for it creates nothing");
     let mut harness = Harness::new(disk, small_options());
@@ -57,7 +58,7 @@ fn vanished_log_is_not_recreated() {
     log.close().expect("healthy");
     open_existing(&disk).expect("it is there");
     remove_log(&disk, Path::new(DIR)).expect("closed");
-    assert!(matches!(open_existing(&disk), Err(OpenError::Missing { .. })));
+    assert_matches!(open_existing(&disk), Err(OpenError::Missing { .. }));
 }
 
 #[test]
@@ -144,8 +145,9 @@ fn log_opens_after_a_stop_during_its_first_roll() {
             lose_power(&disk);
             remove_file(&disk, MANIFEST_FILE);
             let error = open_existing(&disk).expect_err("its manifest is lost");
-            assert!(
-                matches!(error, OpenError::ManifestMissing { .. } | OpenError::Missing { .. }),
+            assert_matches!(
+                error,
+                OpenError::ManifestMissing { .. } | OpenError::Missing { .. },
                 "{context}"
             );
         }
@@ -190,8 +192,8 @@ fn unwritten_marker_does_not_hide_existing_records() {
     let disk = disk_with_one_record(4);
     remove_file(&disk, MANIFEST_FILE);
     create_empty_file(&disk, &marker_name());
-    assert!(matches!(open_existing(&disk), Err(OpenError::ManifestMissing { .. })));
-    assert!(matches!(open(&disk, &small_options()), Err(OpenError::ManifestMissing { .. })));
+    assert_matches!(open_existing(&disk), Err(OpenError::ManifestMissing { .. }));
+    assert_matches!(open(&disk, &small_options()), Err(OpenError::ManifestMissing { .. }));
     assert_eq!(inspect::inspect(&disk, Path::new(DIR)).expect("readable").manifest, FileState::Missing);
     // The same without the segment: the checkpoint shows that the log was written.
     let disk = disk_with_one_record(5);
@@ -200,7 +202,7 @@ fn unwritten_marker_does_not_hide_existing_records() {
         remove_file(&disk, name);
     }
     create_empty_file(&disk, &marker_name());
-    assert!(matches!(open_existing(&disk), Err(OpenError::ManifestMissing { .. })));
+    assert_matches!(open_existing(&disk), Err(OpenError::ManifestMissing { .. }));
 }
 
 /// Files from a file server or an operator say nothing about a log's history.
@@ -236,7 +238,7 @@ fn marker_of_another_partition_is_rejected() {
     other.partition.0 += 1;
     for open in [Log::open, Log::open_existing] {
         let opened = open(Arc::new(disk.clone()), Path::new(DIR), other, small_options());
-        assert!(matches!(opened, Err(OpenError::WrongPartition { .. })));
+        assert_matches!(opened, Err(OpenError::WrongPartition { .. }));
     }
     let report = inspect::verify(&disk, Path::new(DIR), Some(other)).expect("readable");
     let finding = report.finding.expect("it is another's");
@@ -283,7 +285,7 @@ fn a_log_that_was_never_written_is_shown_as_such() {
     let verified = inspect::verify(&disk, Path::new(DIR), Some(test_partition())).expect("there is a log");
     assert!(verified.is_intact() && verified.finding.is_none() && verified.frames == 0, "{verified:?}");
     remove_file(&disk, &marker_name());
-    assert!(matches!(inspect::inspect(&disk, Path::new(DIR)), Err(InspectError::NoLog(_))));
+    assert_matches!(inspect::inspect(&disk, Path::new(DIR)), Err(InspectError::NoLog(_)));
     let written = inspect::inspect(&disk_with_one_record(11), Path::new(DIR)).expect("there is a log");
     assert!(!written.is_unwritten && written.manifest.is_intact());
 }

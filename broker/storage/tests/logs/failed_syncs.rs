@@ -1,5 +1,6 @@
 //! After a failed sync, a log continues in new files. Some file systems silently lose writes to the old ones.
 
+use std::assert_matches;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -117,7 +118,7 @@ fn unreadable_synced_records_fail_the_open_and_are_kept() {
         let (end, files) = (harness.end(), files_with_suffix(&harness.disk, ".log"));
         make_unreadable(&harness, synced_bytes - distance);
         harness.disk.set_full_when_synced(false);
-        assert!(matches!(harness.try_open_failed(), Err(OpenError::Io { operation: "scanning", .. })));
+        assert_matches!(harness.try_open_failed(), Err(OpenError::Io { operation: "scanning", .. }));
         assert_eq!(files_with_suffix(&harness.disk, ".log"), files);
         harness.disk.heal();
         harness.open_failed();

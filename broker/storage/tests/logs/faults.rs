@@ -1,5 +1,6 @@
 //! Failing, full and corrupted disks.
 
+use std::assert_matches;
 use std::io::IoSlice;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -56,7 +57,7 @@ fn after_a_failed_sync_nothing_more_is_appended_and_nothing_counts_as_durable() 
     assert!(completed.poisoned.is_some());
     assert_eq!((completed.durable_end, harness.log.durable_end()), (None, durable));
     let refused = harness.append(vec![new_batch(1, 100, 2, Timestamp(9))]).expect_err("poisoned");
-    assert!(matches!(refused, AppendErrorKind::Poisoned(_)));
+    assert_matches!(refused, AppendErrorKind::Poisoned(_));
     let syncs = harness.disk.counters().syncs;
     assert!(harness.log.next_job(SYNC).is_none());
     assert_eq!(harness.disk.counters().syncs, syncs, "no sync is repeated");
@@ -64,7 +65,7 @@ fn after_a_failed_sync_nothing_more_is_appended_and_nothing_counts_as_durable() 
     read_all(&reader, Offset::ZERO, durable).expect("what is durable is served still");
     let (fresh, _) = open(&SimDisk::new(0), &small_options()).expect("empty");
     let log = std::mem::replace(&mut harness.log, fresh);
-    assert!(matches!(log.close(), Err(CloseError::Poisoned(_))));
+    assert_matches!(log.close(), Err(CloseError::Poisoned(_)));
     let report = harness.restart(|disk| disk.crash(&CrashOptions::default()));
     assert!(!report.was_clean);
     assert!(harness.end() >= durable);
@@ -145,18 +146,12 @@ fn error_names_a_missing_or_damaged_manifest() {
     let damaged = disk.fork(1);
     damaged.flip_bit(&manifest, 20, 3);
     let error = open(&damaged, &small_options()).expect_err("damaged");
-    assert!(
-        matches!(&error, OpenError::ManifestDamaged { manifest: path, .. } if *path == manifest),
-        "{error}"
-    );
+    assert_matches!(&error, OpenError::ManifestDamaged { manifest: path, .. } if *path == manifest, "{error}");
     let report = inspect::verify(&damaged, Path::new(DIR), None).expect("readable");
     assert_eq!(report.finding.map(|finding| finding.kind), Some(FindingKind::Unusable));
     disk.remove(&manifest).expect("there");
     let error = open(&disk, &small_options()).expect_err("missing");
-    assert!(
-        matches!(&error, OpenError::ManifestMissing { manifest: path, .. } if *path == manifest),
-        "{error}"
-    );
+    assert_matches!(&error, OpenError::ManifestMissing { manifest: path, .. } if *path == manifest, "{error}");
 }
 
 #[test]
@@ -165,7 +160,7 @@ fn log_of_another_partition_is_rejected() {
     let mut other = test_partition();
     other.partition.0 += 1;
     let opened = Log::open(std::sync::Arc::new(disk), Path::new(DIR), other, small_options());
-    assert!(matches!(opened, Err(OpenError::WrongPartition { .. })));
+    assert_matches!(opened, Err(OpenError::WrongPartition { .. }));
 }
 
 #[test]
@@ -243,11 +238,11 @@ fn corruption_is_distinguished_from_a_torn_tail() {
         assert_eq!(read_all(&reader, Offset(0), Offset(2)).expect("intact"), bytes_of(&harness.frames[..2]));
         assert_eq!(read_all(&reader, Offset(3), Offset(6)).expect("intact"), bytes_of(&harness.frames[3..]));
         let error = reader.read(Offset(2), 10_000, Offset(6), Residency::Any).expect_err("damaged");
-        assert!(matches!(error, ReadError::Corrupt { offset: Offset(2), .. }), "{error}");
+        assert_matches!(error, ReadError::Corrupt { offset: Offset(2), .. }, "{error}");
         let refused = log.append(vec![new_batch(1, 10, 1, Timestamp(5))], harness.context());
         assert_eq!(refused.expect_err("corrupt").kind, AppendErrorKind::Corrupt);
         assert!(log.next_job(SYNC).is_none());
-        assert!(matches!(log.close(), Err(CloseError::Corrupt)), "the next open finds it again");
+        assert_matches!(log.close(), Err(CloseError::Corrupt), "the next open finds it again");
     }
     let report = inspect::verify(&disk, Path::new(DIR), None).expect("readable");
     let finding = report.finding.expect("damaged");
@@ -340,7 +335,7 @@ fn a_frame_that_claims_fewer_records_is_not_skipped() {
     harness.disk.flip_bit(&active, 20, 0);
     let reader = harness.log.reader();
     let error = reader.read(Offset(1), 1000, Offset(4), Residency::Any).expect_err("damaged");
-    assert!(matches!(error, ReadError::Corrupt { offset: Offset(1), position: 0, .. }), "{error}");
+    assert_matches!(error, ReadError::Corrupt { offset: Offset(1), position: 0, .. }, "{error}");
     assert_eq!(read_all(&reader, Offset(2), Offset(4)).expect("intact"), bytes_of(&harness.frames[1..]));
 }
 
@@ -355,7 +350,7 @@ fn a_missing_segment_is_corruption() {
         assert!(path.ends_with(&damage.segment));
         if damage.offset < log.end_offset() {
             let read = log.reader().read(damage.offset, 1000, log.end_offset(), Residency::Any);
-            assert!(matches!(read, Err(ReadError::Corrupt { .. })), "{read:?}");
+            assert_matches!(read, Err(ReadError::Corrupt { .. }));
         }
         let report = inspect::verify(&disk, Path::new(DIR), None).expect("readable");
         assert_eq!(report.finding.map(|finding| finding.kind), Some(FindingKind::Corruption));
@@ -448,7 +443,7 @@ fn damage_that_a_reader_found_is_known_to_the_next_open() {
         let (fresh, _) = open(&SimDisk::new(0), &small_options()).expect("empty");
         if is_closed {
             let log = std::mem::replace(&mut harness.log, fresh);
-            assert!(matches!(log.close(), Err(CloseError::Corrupt)));
+            assert_matches!(log.close(), Err(CloseError::Corrupt));
         } else {
             harness.run_all_jobs(SYNC);
             harness.disk.crash(&CrashOptions::default());
@@ -504,7 +499,7 @@ fn scrub_covers_all_committed_frames_and_finds_any_flipped_bit() {
         for position in (0..lens[at]).step_by(37) {
             harness.disk.flip_bit(path, position, (position % 8) as u8);
             let found = scrub(&harness.log.reader(), 1500);
-            assert!(matches!(found, Err(ReadError::Corrupt { .. })), "byte {position} of {}", path.display());
+            assert_matches!(found, Err(ReadError::Corrupt { .. }), "byte {position} of {}", path.display());
             harness.disk.flip_bit(path, position, (position % 8) as u8);
         }
     }

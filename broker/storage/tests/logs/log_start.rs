@@ -1,5 +1,6 @@
 //! The log start: beside records that are not synced, and inside a frame.
 
+use std::assert_matches;
 use std::io::IoSlice;
 use std::path::Path;
 
@@ -61,7 +62,7 @@ fn a_log_that_ends_before_its_start_opens_empty_and_suspect() {
     let file = disk.open(&path, OpenMode::CreateNew).expect("room");
     file.write_at(0, &[IoSlice::new(&manifest)]).expect("room");
     disk.set_capacity(Some(0));
-    assert!(matches!(open(&disk, &small_options()), Err(OpenError::Io { .. })), "it is tried again later");
+    assert_matches!(open(&disk, &small_options()), Err(OpenError::Io { .. }), "it is tried again later");
     disk.set_capacity(None);
     for _ in 0..2 {
         disk.kill();

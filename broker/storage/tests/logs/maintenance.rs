@@ -1,5 +1,6 @@
 //! Maintenance jobs, and what may happen while one is outstanding.
 
+use std::assert_matches;
 use std::io::IoSlice;
 use std::path::Path;
 use std::time::Duration;
@@ -72,7 +73,7 @@ fn read_of_a_segment_being_deleted_is_out_of_range() {
     harness.log.retain(harness.now, None, Some(0));
     let done = next_job(&mut harness.log, NO_SYNC, JobKind::Retain).run();
     let read = reader.read(Offset(0), 1000, Offset(4), Residency::Any);
-    assert!(matches!(read, Err(ReadError::OutOfRange { log_start: Offset(3), .. })), "{read:?}");
+    assert_matches!(read, Err(ReadError::OutOfRange { log_start: Offset(3), .. }));
     let found = reader.offset_at_time(Timestamp(500), Offset(4)).expect("what is left is searched");
     assert_eq!(found, Some((Offset(3), Timestamp(500))));
     assert_eq!(harness.log.complete(done).log_start, Some(Offset(3)));
@@ -131,7 +132,7 @@ fn damage_below_a_requested_checkpoint_is_not_truncated() {
         let (log, report) = open(&disk, &small_options()).expect("damage does not fail the open");
         assert_eq!((report.torn_tail, log.end_offset()), (None, Offset(1)));
         let read = log.reader().read(Offset(0), 1000, Offset(1), Residency::Any);
-        assert!(matches!(read, Err(ReadError::Corrupt { offset: Offset(0), .. })), "{read:?}");
+        assert_matches!(read, Err(ReadError::Corrupt { offset: Offset(0), .. }));
     }
 }
 
@@ -214,7 +215,7 @@ fn a_lack_of_descriptors_is_survived() {
     harness.disk.inject(Fault::FewDescriptors { count: 0 });
     harness.log.close_idle_files();
     let refused = harness.append(vec![new_batch(1, 10, 2, Timestamp(5))]).expect_err("it cannot be opened");
-    assert!(matches!(refused, AppendErrorKind::Exhausted(_)), "{refused}");
+    assert_matches!(refused, AppendErrorKind::Exhausted(_), "{refused}");
     harness.log.retain(harness.now, None, Some(0));
     harness.run_all_jobs(NO_SYNC);
     assert_eq!(harness.log.poison_reason(), None);
@@ -298,7 +299,7 @@ fn externally_truncated_segment_is_not_appended_to() {
     let file = harness.disk.open(path, OpenMode::CreateNew).expect("room");
     file.write_at(0, &[IoSlice::new(&[1; 100])]).expect("room");
     let refused = harness.append(vec![new_batch(1, 10, 2, Timestamp(5))]).expect_err("there would be a hole");
-    assert!(matches!(refused, AppendErrorKind::Poisoned(_)), "{refused}");
+    assert_matches!(refused, AppendErrorKind::Poisoned(_), "{refused}");
 }
 
 #[test]

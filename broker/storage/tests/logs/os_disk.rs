@@ -1,5 +1,6 @@
 //! Logs on real files: maps, concurrent readers, and disk usage.
 
+use std::assert_matches;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -54,7 +55,7 @@ fn recent_reads_are_zero_copy_and_old_ones_need_a_blocking_read() {
     assert!(report.was_clean);
     let reader = log.reader();
     let refused = reader.read(Offset(5), 300_000, end, Residency::Resident).expect_err("may be anywhere");
-    assert!(matches!(refused, ReadError::NotResident));
+    assert_matches!(refused, ReadError::NotResident);
     assert_eq!(read_all(&reader, Offset::ZERO, end).expect("intact"), all);
     // Once a blocking read has opened the file, its pages are found in the page cache.
     reader.read(Offset(5), 300_000, end, Residency::Any).expect("intact");
@@ -128,7 +129,7 @@ fn slice_outlives_its_deleted_segment_and_the_next_read_is_out_of_range() {
     assert!(log.start_offset() > Offset(10) && log.size_bytes() <= 100_000 + 64 * 1024);
     assert_eq!(slice.frames.concat(), before);
     let refused = reader.read(Offset::ZERO, 30_000, log.end_offset(), Residency::Any).expect_err("gone");
-    assert!(matches!(refused, ReadError::OutOfRange { log_start, .. } if log_start == log.start_offset()));
+    assert_matches!(refused, ReadError::OutOfRange { log_start, .. } if log_start == log.start_offset());
     read_all(&reader, log.start_offset(), log.end_offset()).expect("the rest is there");
     let start = log.start_offset();
     log.close().expect("healthy");
@@ -253,9 +254,9 @@ fn intact_prefix_of_a_truncated_segment_file_is_served() {
         let served = read_all(&reader, Offset::ZERO, intact).expect("the file has it");
         assert_eq!(split_frames(&served).len() as u64 * 2, intact.0);
         let error = reader.read(intact, 100_000, end, Residency::Any).expect_err("cut off");
-        assert!(
-            matches!(&error, ReadError::Corrupt { offset, position, .. }
-            if *offset == intact && *position <= len),
+        assert_matches!(
+            &error, ReadError::Corrupt { offset, position, .. }
+            if *offset == intact && *position <= len,
             "{error}"
         );
         let behind = Offset(end.0 - 2);
@@ -272,7 +273,7 @@ fn the_latest_append_is_damaged_if_its_file_was_cut_before_it() {
     commit(&mut log);
     truncate(&segment_files(dir.path())[0], 100);
     let read = log.reader().read(Offset(2), 100_000, log.end_offset(), Residency::Any);
-    assert!(matches!(read, Err(ReadError::Corrupt { offset: Offset(2), .. })), "{read:?}");
+    assert_matches!(read, Err(ReadError::Corrupt { offset: Offset(2), .. }));
 }
 
 /// A log of three segments, opened when nothing of it was in the page cache.
@@ -346,7 +347,7 @@ impl UncachedLog {
     fn await_resident(&self, from: Offset) {
         let start = Instant::now();
         while let Err(error) = self.read(from, Residency::Resident) {
-            assert!(matches!(error, ReadError::NotResident), "{error}");
+            assert_matches!(error, ReadError::NotResident, "{error}");
             assert!(start.elapsed() < Duration::from_secs(20), "offset {from} was not read ahead");
             thread::yield_now();
         }
@@ -392,7 +393,7 @@ fn damage_that_comes_from_the_disk_is_found() {
     reader.read_ahead(Offset(0), ReadAhead::due_at(Offset(0))).expect("nothing is looked at yet");
     cold.read(Offset(damaged.0 - 1), Residency::Any).expect("intact");
     let error = cold.read(damaged, Residency::Any).expect_err("damaged");
-    assert!(matches!(error, ReadError::Corrupt { offset, .. } if offset == damaged), "{error}");
+    assert_matches!(error, ReadError::Corrupt { offset, .. } if offset == damaged, "{error}");
     cold.read(Offset(damaged.0 + 1), Residency::Any).expect("intact");
 }
 
@@ -401,8 +402,8 @@ fn missing_segment_is_corruption_for_reads_and_read_ahead() {
     let cold = UncachedLog::new();
     std::fs::remove_file(&segment_files(cold.dir.path())[1]).expect("there");
     let error = cold.read(cold.second, Residency::Any).expect_err("missing");
-    assert!(matches!(&error, ReadError::Corrupt { offset, .. } if *offset == cold.second), "{error}");
+    assert_matches!(&error, ReadError::Corrupt { offset, .. } if *offset == cold.second, "{error}");
     let ahead = cold.log.reader().read_ahead(Offset(0), ReadAhead::due_at(Offset(0)));
-    assert!(matches!(&ahead, Err(ReadError::Corrupt { offset, .. }) if *offset == cold.second), "{ahead:?}");
+    assert_matches!(&ahead, Err(ReadError::Corrupt { offset, .. }) if *offset == cold.second);
     cold.read(Offset(cold.second.0 - 1), Residency::Any).expect("the first is there");
 }

@@ -1,5 +1,6 @@
 //! The descriptors that readers use, and reads that fail.
 
+use std::assert_matches;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -56,10 +57,10 @@ fn a_failed_read_is_remembered_until_it_succeeds() {
             true => reader.scrub(Scrub::new(), 1).err(),
             false => reader.read(Offset::ZERO, 1, Offset(6), Residency::Any).err(),
         };
-        assert!(matches!(error, Some(ReadError::Io { .. })), "{error:?}");
+        assert_matches!(error, Some(ReadError::Io { .. }));
         reader.read(Offset(3), 1, Offset(6), Residency::Any).expect("another segment is readable");
         for _ in 0..2 {
-            assert!(matches!(reader.repeat_failed_read(), Some((Offset::ZERO, ReadError::Io { .. }))));
+            assert_matches!(reader.repeat_failed_read(), Some((Offset::ZERO, ReadError::Io { .. })));
         }
 
         disk.heal();

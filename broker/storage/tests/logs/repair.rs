@@ -1,5 +1,6 @@
 //! A log fills its holes with frames of another replica, proves them, and ends with the bytes that it had.
 
+use std::assert_matches;
 use std::io::IoSlice;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -456,7 +457,7 @@ fn every_offset_of_a_hole_that_recovery_finds_reads_as_damaged() {
             let (log, _) = open(&disk, &options()).expect("it opens");
             let read =
                 log.reader().read(harness.frames[frame].header.base_offset, 1, Offset::MAX, Residency::Any);
-            assert!(matches!(read, Err(ReadError::Corrupt { .. })), "{damage:?} in frame {frame}: {read:?}");
+            assert_matches!(read, Err(ReadError::Corrupt { .. }), "{damage:?} in frame {frame}: {read:?}");
             assert_eq!(log.size_bytes(), harness.log.size_bytes(), "{damage:?} in frame {frame}");
         }
     }
@@ -487,7 +488,7 @@ fn a_manifest_is_restored_from_its_copy_unless_the_log_went_on_without_that() {
         .and_then(|it| it.write_at(0, &[IoSlice::new(&outdated)]))
         .expect("room");
     damage_at(&harness.disk, Damage::Flip, &manifest, 30);
-    assert!(matches!(open(&harness.disk, &options()), Err(OpenError::ManifestDamaged { .. })));
+    assert_matches!(open(&harness.disk, &options()), Err(OpenError::ManifestDamaged { .. }));
 }
 
 #[test]

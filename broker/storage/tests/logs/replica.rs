@@ -1,5 +1,6 @@
 //! A follower's log: byte-for-byte replication, and cuts that survive a stop at any operation.
 
+use std::assert_matches;
 use std::path::Path;
 
 use crate::harness::*;
@@ -86,21 +87,21 @@ fn frames_that_do_not_continue_the_log_are_rejected() {
     let mut follower = empty_follower(2);
     let refusal =
         |log: &mut Log, frames: &[ModelFrame]| append_frames(log, frames).expect_err("it does not fit");
-    assert!(matches!(
+    assert_matches!(
         refusal(&mut follower.log, &leader.frames[1..]),
         AppendFramesErrorKind::Unfitting { what: "another offset than the one that follows", .. }
-    ));
+    );
     replicate_frames(&mut follower, &leader.frames[..1]);
-    assert!(matches!(
+    assert_matches!(
         refusal(&mut follower.log, &other.frames[1..2]),
         AppendFramesErrorKind::Unfitting {
             what: "a chain that does not continue that of the frame before",
             ..
         }
-    ));
+    );
     let mut damaged = leader.frames[1].clone();
     *damaged.bytes.last_mut().expect("not empty") ^= 1;
-    assert!(matches!(refusal(&mut follower.log, &[damaged]), AppendFramesErrorKind::Frame(_)));
+    assert_matches!(refusal(&mut follower.log, &[damaged]), AppendFramesErrorKind::Frame(_));
     let end = follower.log.end_offset();
     assert_eq!(end, leader.frames[0].header.next_offset(), "nothing of it was appended");
     replicate_frames(&mut follower, &leader.frames[1..]);

@@ -1,5 +1,6 @@
 //! A reset keeps the old segments until they are replaced, and a salvage keeps every intact frame.
 
+use std::assert_matches;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
@@ -189,7 +190,7 @@ fn the_segments_of_a_log_without_a_manifest_are_kept_and_salvaged() {
     let Harness { disk, log, frames, .. } = filled_log();
     log.close().expect("room");
     disk.flip_bit(&Path::new(DIR).join("manifest"), 20, 1);
-    assert!(matches!(open(&disk, &small_options()), Err(OpenError::ManifestDamaged { .. })));
+    assert_matches!(open(&disk, &small_options()), Err(OpenError::ManifestDamaged { .. }));
     assert_eq!(survey_contents(&disk, None).ranges(), offset_ranges(&frames));
     set_log_aside(&disk, Path::new(DIR)).expect("the disk works");
     let (mut log, report) = open(&disk, &small_options()).expect("a new log");

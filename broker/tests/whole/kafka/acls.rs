@@ -1,5 +1,7 @@
 //! Kafka's ACL requests, and the operation that each request of a client needs.
 
+use std::assert_matches;
+
 use anyhow::Result;
 use kafka_protocol::messages::create_acls_request::AclCreation;
 use kafka_protocol::messages::delete_acls_request::DeleteAclsFilter;
@@ -212,10 +214,10 @@ async fn removing_read_from_join_does_not_allow_deleting_more_groups() -> Result
     let offset = control::CommittedOffset { topic_id: topic_id.expect("it is listed"), ..Default::default() };
     let reset =
         control::ResetOffsetsRequest { group: GROUP.into(), offsets: vec![offset], ..Default::default() };
-    assert!(matches!(
+    assert_matches!(
         setup.admin.rpc(request::Body::ResetOffsets(reset)).await?,
         response::Body::ResetOffsets(_)
-    ));
+    );
     setup.change(&consume, true).await?;
 
     let administer = entry(Alter, ResourceType::Cluster, AclBinding::CLUSTER_NAME);

@@ -1,5 +1,7 @@
 //! Settings of topics and brokers, more partitions, and log directories.
 
+use std::assert_matches;
+
 use anyhow::{Result, ensure};
 use kafka_protocol::messages::create_partitions_request::CreatePartitionsTopic;
 use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
@@ -236,7 +238,7 @@ async fn synonyms_list_every_overridden_value_by_precedence() -> Result<()> {
             synonyms[..2],
             [(key, Some("3600000"), entry.config_source), (default_key, Some("7200000"), 3)]
         );
-        assert!(matches!(synonyms[2..], [(_, _, 5)]), "the built-in default is last: {synonyms:?}");
+        assert_matches!(synonyms[2..], [(_, _, 5)], "the built-in default is last: {synonyms:?}");
     }
     Ok(())
 }

@@ -1,5 +1,7 @@
 //! A topic with a key index, which Kafka's clients write to and configure.
 
+use std::assert_matches;
+
 use anyhow::{Context, Result, bail};
 use quire_protocol::batch::{ProducerIdentity, number};
 use quire_protocol::condition::{AppendCondition, ConditionalAttempt, Conflict};
@@ -80,7 +82,7 @@ async fn records_of_kafkas_producers_count_for_conditions_and_reads() -> Result<
         native.rpc(request::Body::ReadKey(request)).await
     };
     let last = read(leader_epoch, b"k").await?;
-    assert!(matches!(&last, response::Body::ReadKey(page) if page.records[0].offset == 1), "{last:?}");
+    assert_matches!(&last, response::Body::ReadKey(page) if page.records[0].offset == 1);
     assert_eq!(error_code(read(leader_epoch + 1, b"k").await?)?, ErrorCode::NotLeader);
     assert_eq!(error_code(read(leader_epoch, &[0; 4097]).await?)?, ErrorCode::InvalidRequest);
     assert!(is_acked_at(append_after(Some(1), 1, Acks::All).await?, 2));

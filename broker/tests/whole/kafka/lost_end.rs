@@ -1,5 +1,7 @@
 //! A partition's only log has lost its last segment and its checkpoint, so the broker cannot know where the log ended.
 
+use std::assert_matches;
+
 use anyhow::Result;
 use quire_protocol::stream::{Answer, Start};
 use quire_protocol::{ErrorCode, Offset, TopicPartition};
@@ -25,7 +27,7 @@ async fn consumers_of_a_trimmed_log_without_its_end_get_an_error() -> Result<()>
 
     let native = RawClient::connect(&broker.broker).await?;
     let (mut consumer, opened) = native.consume(partition, Start::Beginning, 1 << 20).await?;
-    assert!(matches!(opened, Answer::Opened(_)), "{opened:?}");
+    assert_matches!(opened, Answer::Opened(_));
     assert_eq!(consumer.read_failure().await?.code, ErrorCode::CorruptLog);
     for start in [Start::End, Start::Offset(Offset(4))] {
         let (_stream, answer) = native.consume(partition, start, 1 << 20).await?;

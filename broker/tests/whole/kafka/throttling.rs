@@ -1,5 +1,6 @@
 //! Quotas on bytes and connections for Kafka's clients, whose client id is `test` here.
 
+use std::assert_matches;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
@@ -20,7 +21,7 @@ pub(super) async fn set_quota(broker: &TestBroker, kind: QuotaKind, limit: u64) 
     let change = QuotaChange::new(QuotaEntity::client_id("test")).set(kind, limit);
     let admin = RawClient::connect(&broker.broker).await?;
     let changed = admin.rpc(request::Body::ChangeQuota((&change).into())).await?;
-    assert!(matches!(changed, response::Body::ChangeQuota(_)), "{changed:?}");
+    assert_matches!(changed, response::Body::ChangeQuota(_));
     Ok(())
 }
 

@@ -1,3 +1,5 @@
+use std::assert_matches;
+
 use quire_protocol::Offset;
 
 use super::*;
@@ -161,10 +163,7 @@ fn partitions_are_released_once_they_are_committed_or_their_time_is_up() {
     rig.member.now += Duration::from_secs(1);
     let loading = Err(broker_error(ErrorCode::CoordinatorLoading));
     let sent = rig.commits.on_response(rig.member.now, loading, &rig.member.membership);
-    assert!(
-        matches!(&sent[..], [CompletedWaiter::Released(0, partitions)] if *partitions == test_partitions(&[1])),
-        "{sent:?}"
-    );
+    assert_matches!(&sent[..], [CompletedWaiter::Released(0, partitions)] if *partitions == test_partitions(&[1]));
     rig.commits.enqueue(Offsets::new(), Some(released()));
     rig.member.now += Duration::from_secs(10);
     rig.start();

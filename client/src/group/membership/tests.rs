@@ -1,5 +1,7 @@
 //! Tests of the membership state machine, driven by responses and time.
 
+use std::assert_matches;
+
 use super::*;
 use crate::fixtures::test_partition;
 
@@ -250,7 +252,7 @@ fn fatal_error_ends_membership() {
     member.advance_ms(1000);
     let actions = member.handle(error_response(ErrorCode::NotAuthorized));
     assert_eq!(actions[0], Action::Lose(test_partitions(&[0])));
-    assert!(matches!(&actions[1], Action::Fail(error) if error.code() == Some(ErrorCode::NotAuthorized)));
+    assert_matches!(&actions[1], Action::Fail(error) if error.code() == Some(ErrorCode::NotAuthorized));
     assert_eq!(actions.len(), 2);
     assert_eq!((member.membership.deadline(), member.advance_ms(60_000)), (None, vec![]));
 }

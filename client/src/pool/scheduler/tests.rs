@@ -1,5 +1,6 @@
 //! Runs the scheduler against a model of the log, the workers and the group, with random events.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 
 use quire_protocol::Offset;
@@ -322,9 +323,7 @@ fn failing_key_holds_neither_a_worker_nor_a_drain_that_it_cannot_meet() {
     finish_job(&mut scheduler, &second, MILLISECOND);
     scheduler.drain_partition(now, assignment);
     let drained = scheduler.next_action();
-    assert!(
-        matches!(drained, Some(Action::Drained { position, is_complete: false, .. }) if position.offset.0 == 0)
-    );
+    assert_matches!(drained, Some(Action::Drained { position, is_complete: false, .. }) if position.offset.0 == 0);
     assert_eq!(scheduler.deadline(), None);
 }
 

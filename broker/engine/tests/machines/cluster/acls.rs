@@ -1,5 +1,7 @@
 //! ACLs: prefix matching for topics and groups, and a stable encoding.
 
+use std::assert_matches;
+
 use prost::Message;
 use quire_engine::controller::image::acls::{AclChange, Requester, Resource};
 use quire_engine::controller::image::{Acl, Role};
@@ -59,7 +61,7 @@ fn entries_and_roles_share_one_limit() {
     cluster.request(add(1..limits::ACLS_MAX));
     cluster.request(add(1..3));
     for request in [add(0..2), Request::AddAcl(acl("billing", Role::Join, "h"))] {
-        assert!(matches!(cluster.try_request(request), Err(Refusal::TooMany { .. })));
+        assert_matches!(cluster.try_request(request), Err(Refusal::TooMany { .. }));
     }
 }
 
@@ -82,7 +84,7 @@ fn acls_match_by_prefix_and_the_administrator_may_do_everything() {
     let again = cluster.try_request(Request::RemoveAcl(acl("ops", Role::Administer, "")));
     assert_eq!(again, Err(Refusal::UnknownAcl));
     let odd = cluster.try_request(Request::AddAcl(acl("ops", Role::Administer, "bill.")));
-    assert!(matches!(odd, Err(Refusal::InvalidAcl { .. })), "{odd:?}");
+    assert_matches!(odd, Err(Refusal::InvalidAcl { .. }));
 }
 
 #[test]
@@ -164,7 +166,7 @@ fn a_host_is_checked_and_stored() {
     };
     let mut cluster = Cluster::with_three_brokers("2").0;
     for host in ["", "10.0.0.0/33", "example.org/8", "::ffff:10.0.0.0/8", &"h".repeat(129)] {
-        assert!(matches!(cluster.try_request(add(host)), Err(Refusal::InvalidAcl { .. })), "{host}");
+        assert_matches!(cluster.try_request(add(host)), Err(Refusal::InvalidAcl { .. }), "{host}");
     }
     for host in ["*", "10.0.0.0/8", "example.org"] {
         assert_eq!(Request::decode(&add(host).encode()), Ok(add(host)));

@@ -1,5 +1,6 @@
 //! Copied data directories: restored from an older state, or started beside the original.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use quire_engine::controller::brokers::presence::LastHeartbeats;
@@ -85,11 +86,11 @@ fn follower_report_replaces_the_leader_only_in_the_same_leader_epoch() {
     };
     let led = cluster.partition(id).leader_epoch.0;
     let late = report(&mut cluster, led - 1);
-    assert!(matches!(late, Err(Refusal::LeaderEpoch { .. })), "{late:?}");
+    assert_matches!(late, Err(Refusal::LeaderEpoch { .. }));
     report(&mut cluster, led).expect("it leads");
     cluster.assert_state_ends(id, " 2 ()");
     let again = report(&mut cluster, led);
-    assert!(matches!(again, Err(Refusal::NotLeader { .. })), "{again:?}");
+    assert_matches!(again, Err(Refusal::NotLeader { .. }));
 }
 
 #[test]
@@ -202,7 +203,7 @@ fn an_empty_replica_does_not_confirm_a_leader_that_may_be_an_older_copy() {
     }
     cluster.start_broker(1);
     let needless = cluster.try_request(Request::ElectUnclean { partition: id });
-    assert!(matches!(needless, Err(Refusal::HasLeader { .. })), "{needless:?}");
+    assert_matches!(needless, Err(Refusal::HasLeader { .. }));
     cluster.change_in_sync(id, &[2, 1]);
     cluster.fence(1);
     cluster.change_in_sync(id, &[2, 0]);
@@ -264,7 +265,7 @@ fn a_handover_elects_the_longer_log_and_leaves_the_old_leader_eligible() {
 fn a_suspect_replica_takes_over_only_if_no_witness_is_awaited() {
     let (mut cluster, id) = with_unconfirmed_leader();
     let early = cluster.try_request(handover_request(&cluster, id, 2, 0));
-    assert!(matches!(early, Err(Refusal::Ineligible { .. })), "{early:?}");
+    assert_matches!(early, Err(Refusal::Ineligible { .. }));
     let damaged = RegisterBroker { suspects: vec![id], ..cluster.registration(1) };
     cluster.request(Request::RegisterBroker(damaged));
     cluster.request(handover_request(&cluster, id, 2, 0));

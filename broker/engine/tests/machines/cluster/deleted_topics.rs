@@ -1,5 +1,6 @@
 //! Soft deletion, and the protection of topics.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use quire_engine::controller::image::soft_deletion::TopicSize;
@@ -130,7 +131,7 @@ fn a_protected_topic_refuses_whatever_deletes_records_until_the_protection_is_re
         }),
     ] {
         let result = cluster.try_request(request.clone());
-        assert!(matches!(result, Err(Refusal::Protected { .. })), "{request:?}: {result:?}");
+        assert_matches!(result, Err(Refusal::Protected { .. }), "{request:?}: {result:?}");
     }
     cluster.request(alter("retention.ms", "-1"));
     cluster.request(alter(PROTECTION, "false"));
@@ -243,10 +244,10 @@ fn the_only_replica_of_a_deleted_topic_moves_before_its_broker_is_removed() {
     cluster.request(soft_delete("flights"));
     cluster.start_broker(1);
     let broker = BrokerId(0);
-    assert!(matches!(
+    assert_matches!(
         cluster.try_request(Request::RemoveBroker { broker }),
         Err(Refusal::BrokerHasDeletedTopic { .. })
-    ));
+    );
 
     for request in deleted_replicas::plan_moves(cluster.image(), broker) {
         cluster.request(Request::Reassign(request));

@@ -1,5 +1,7 @@
 //! Unclean elections based on the intact records in each log.
 
+use std::assert_matches;
+
 use quire_engine::controller::partitions::election;
 use quire_protocol::Offset;
 use quire_protocol::contents::{LogContents, Run};
@@ -148,13 +150,13 @@ fn election_plan_applies_only_in_the_leader_epoch_of_its_survey() {
         let request = Request::ElectReplica { partition, leader: BrokerId(leader), leader_epoch };
         Request::decode(&request.encode()).expect("a request")
     };
-    assert!(matches!(cluster.try_request(elect(2, LeaderEpoch(0))), Err(Refusal::LeaderEpoch { .. })));
+    assert_matches!(cluster.try_request(elect(2, LeaderEpoch(0))), Err(Refusal::LeaderEpoch { .. }));
     cluster.fence(1);
-    assert!(matches!(cluster.try_request(elect(1, epoch)), Err(Refusal::NobodyToLead { .. })));
+    assert_matches!(cluster.try_request(elect(1, epoch)), Err(Refusal::NobodyToLead { .. }));
     cluster.request(elect(2, epoch));
     let after = cluster.partition(partition);
     assert_eq!((after.leader, after.unclean_epoch), (Some(BrokerId(2)), Some(LeaderEpoch(epoch.0 + 1))));
-    assert!(matches!(cluster.try_request(elect(0, after.leader_epoch)), Err(Refusal::HasLeader { .. })));
+    assert_matches!(cluster.try_request(elect(0, after.leader_epoch)), Err(Refusal::HasLeader { .. }));
 }
 
 #[test]
@@ -189,7 +191,7 @@ fn holes_are_given_up_only_if_every_in_sync_replica_has_some() {
     cluster.request(elect.clone());
     let after = cluster.partition(partition);
     assert_eq!((after.leader, after.unclean_epoch), (Some(plan.leader), Some(after.leader_epoch)));
-    assert!(matches!(cluster.try_request(elect), Err(Refusal::HasLeader { .. })));
+    assert_matches!(cluster.try_request(elect), Err(Refusal::HasLeader { .. }));
 }
 
 #[test]
@@ -221,7 +223,7 @@ fn report_own(
     let (broker, epoch) = (BrokerId(broker), cluster.broker_epoch(broker));
     let request = Request::ReportSuspect { broker, epoch, partition, leader_epoch: None, found_in };
     let result = cluster.try_request(Request::decode(&request.encode()).expect("a request"));
-    assert!(matches!(result, Ok(_) | Err(Refusal::LeaderEpoch { .. })), "{result:?}");
+    assert_matches!(result, Ok(_) | Err(Refusal::LeaderEpoch { .. }));
     cluster.partition(partition).suspects.contains(&broker)
 }
 

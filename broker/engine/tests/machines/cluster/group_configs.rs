@@ -1,5 +1,6 @@
 //! The settings of groups: validation, typed values, storage and limits.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use quire_engine::controller::ChangeGroupConfig;
@@ -138,7 +139,7 @@ fn stored_settings_are_bounded() {
     }
     let mut controller = Controller::with_image(image.into());
     let mut decide = |request| controller.decide(Timestamp::NONE, &mut SplitMix64::new(0), request).map(drop);
-    assert!(matches!(decide(change("new", &[(LIMIT, "3")], &[])), Err(Refusal::TooMany { .. })));
+    assert_matches!(decide(change("new", &[(LIMIT, "3")], &[])), Err(Refusal::TooMany { .. }));
     decide(change("0", &[(LIMIT, "3")], &[])).expect("the group has its place");
     decide(change("0", &[], &[LIMIT])).expect("a removal");
     decide(change("new", &[(LIMIT, "3")], &[])).expect("there is room again");
@@ -159,7 +160,7 @@ fn one_user_leaves_room_for_the_settings_of_others() {
     decide(change_by("pipeline", "last", &[(LIMIT, "4")], &["quire.owner"]))
         .expect("the group has its place");
     let beyond = change_by("pipeline", "beyond", &[(LIMIT, "3")], &[]);
-    assert!(matches!(decide(beyond.clone()), Err(Refusal::TooMany { max: 7500, .. })));
+    assert_matches!(decide(beyond.clone()), Err(Refusal::TooMany { max: 7500, .. }));
     decide(change_by("other", "mailers", &[(LIMIT, "3")], &[])).expect("another user has room");
     decide(change_by("pipeline", "last", &[], &[LIMIT])).expect("a removal");
     decide(beyond).expect("there is room again");

@@ -1,5 +1,7 @@
 //! Client quotas: precedence, validation, storage, and the quota on partitions.
 
+use std::assert_matches;
+
 use quire_engine::controller::AlterTopic;
 use quire_engine::controller::access::quotas::check_change;
 use quire_engine::controller::image::quotas::Quota;
@@ -122,7 +124,7 @@ fn entries_have_a_limit() {
     assert!(cluster.try_request(change([set(0), set(0)])).is_err());
     let max = limits::QUOTA_ENTITIES_MAX;
     cluster.request(change((0..max).map(set)));
-    assert!(matches!(cluster.try_request(change([set(max)])), Err(Refusal::TooMany { .. })));
+    assert_matches!(cluster.try_request(change([set(max)])), Err(Refusal::TooMany { .. }));
     cluster.request(change([set(max), of_user("0").unset(ProduceBytes)]));
 }
 

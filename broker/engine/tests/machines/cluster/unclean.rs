@@ -1,5 +1,7 @@
 //! Unclean elections: no replica has every committed record.
 
+use std::assert_matches;
+
 use quire_engine::controller::partitions::election;
 
 use super::*;
@@ -19,7 +21,7 @@ fn unclean_election_needs_a_request_or_the_topic_setting() {
     let shown = cluster.fmt_partition(id);
     assert!(shown.ends_with(" 0,1 ()"), "a follower has caught up: {shown}");
     let again = cluster.try_request(Request::ElectUnclean { partition: id });
-    assert!(matches!(again, Err(Refusal::HasLeader { .. })), "{again:?}");
+    assert_matches!(again, Err(Refusal::HasLeader { .. }));
 
     cluster.fence(0);
     cluster.fence(1);

@@ -1,5 +1,6 @@
 //! Users and certificate authority rotation: rejections, and round trips through log, snapshot and wire.
 
+use std::assert_matches;
 use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
@@ -77,7 +78,7 @@ fn credentials_are_set_and_deleted_one_at_a_time() {
         assert_eq!(change(name, UserChange::DeleteCredential(Sha256)), Ok(Some((7, [None, None]))), "{name}");
     }
     for name in ["", "*", "anonymous", "broker-1"] {
-        assert!(matches!(change(name, set(Sha256, 1)), Err(Refusal::InvalidUser { .. })), "{name}");
+        assert_matches!(change(name, set(Sha256, 1)), Err(Refusal::InvalidUser { .. }), "{name}");
     }
 }
 

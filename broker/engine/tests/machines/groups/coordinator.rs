@@ -1,5 +1,6 @@
 //! The group coordinator on a log that is slow, fails, or has a new leader.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
@@ -43,7 +44,7 @@ fn responses_wait_for_commit() {
     }
     assert_eq!(rig.held[0].1.len(), 0, "it makes sure that it still leads");
     let responses = rig.commit_next_append();
-    assert!(matches!(responses[..], [(id, Ok(Response::Groups(_)))] if id == list), "{responses:?}");
+    assert_matches!(responses[..], [(id, Ok(Response::Groups(_)))] if id == list);
     let all = topics(&[("a", 2)]);
     assert_eq!(rig.replay_log(all), *rig.coordinator().groups());
 }
@@ -246,7 +247,7 @@ fn full_append_queue_rejects_requests_as_busy() {
     let outcomes = rig.commit("m1", 1, vec![offset(partition("a", 0), 99)]);
     assert_eq!(outcomes, Ok(vec![CommitOutcome::Accepted]), "the limit is no longer reached");
     let described = rig.request(Request::Describe { group: GROUP.into() });
-    assert!(matches!(described, Ok(Response::Description(_))), "{described:?}");
+    assert_matches!(described, Ok(Response::Description(_)));
     rig.expect_heartbeat(Heartbeat { topics: Some(Vec::new()), ..heartbeat_request("m1", 1) });
 }
 

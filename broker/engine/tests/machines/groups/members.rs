@@ -1,5 +1,6 @@
 //! Native members: joins, reassignment, leaves, static membership and timeouts.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use quire_engine::group::coordinator::Input;
@@ -386,7 +387,7 @@ fn heartbeats_beyond_limits_are_rejected() {
     assert_eq!(rig.heartbeat(nothing).expect_err("no topics").code(), ErrorCode::InvalidRequest);
     assert_eq!(rig.rejection(join_request("m1", &[])), ErrorCode::InvalidRequest, "no topics");
     let (_, responses) = rig.send(commit("m9", 1, Vec::new()));
-    assert!(matches!(responses[..], [(_, Err(CoordinatorError::UnknownMember { .. }))]), "{responses:?}");
+    assert_matches!(responses[..], [(_, Err(CoordinatorError::UnknownMember { .. }))]);
     let drawn =
         rig.heartbeat(Heartbeat { group: "other".into(), ..join_request("", &["a"]) }).expect("it joins");
     assert_eq!(drawn.member.len(), 32, "an id is drawn for who has none");

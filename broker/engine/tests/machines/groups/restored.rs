@@ -1,5 +1,6 @@
 //! Offsets that a restore stores before it creates their topic.
 
+use std::assert_matches;
 use std::sync::Arc;
 
 use quire_engine::controller::image::origin::Origin;
@@ -51,7 +52,7 @@ fn a_restored_share_group_keeps_its_type_start_offset_and_counts() {
             group: GROUP.into(),
             cut: GroupCut { is_share, ..cut.clone() },
         });
-        assert!(matches!(response, Ok(Response::OffsetsCopied { refused }) if refused.len() == count));
+        assert_matches!(response, Ok(Response::OffsetsCopied { refused }) if refused.len() == count);
     }
     rig.become_leader();
     rig.handle(Input::Topics(Arc::new(Topics::new(

@@ -1,5 +1,6 @@
 //! A follower drops records that may have been acknowledged only after their report is stored.
 
+use std::assert_matches;
 use std::ops::Range;
 
 use super::*;
@@ -53,7 +54,7 @@ fn every_other_way_to_drop_doubtful_records_waits_too() {
 
     let lone = || FollowerInput::DivergingFromLoneLeader { leader: epoch_end(4, 8), own: epoch_end(4, 10) };
     let mut declined = follower_with(0..10, 4);
-    assert!(matches!(declined.on(time_ms(0), lone())[..], [FollowerAction::Offer { .. }]));
+    assert_matches!(declined.on(time_ms(0), lone())[..], [FollowerAction::Offer { .. }]);
     assert_eq!(declined.on(time_ms(0), lone()), report(8, 10));
 }
 

@@ -1,5 +1,6 @@
 //! Holding back commit markers for a cut of the archive.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use quire_engine::restore_point::{POINT_TIME_MAX, PointId};
@@ -50,7 +51,7 @@ fn a_hold_delays_commits_until_its_release_and_no_abort() {
     rig.pass(limits::CUT_HOLD_TIME_MAX - MILLISECOND);
     assert!(rig.call(Request::ReleaseCommits(PointId(2))).is_err());
     assert!(!rig.replies.contains_key(&commit));
-    assert!(matches!(rig.call(RELEASE), Ok(Response::Links(_))));
+    assert_matches!(rig.call(RELEASE), Ok(Response::Links(_)));
     assert_eq!(rig.replies[&commit], producer(1, 2));
 }
 

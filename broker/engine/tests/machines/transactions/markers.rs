@@ -1,5 +1,7 @@
 //! When markers are sent and repeated, and which responses wait for an append or for them.
 
+use std::assert_matches;
+
 use quire_engine::transaction::request::TransactionProtocol::{V1, V2};
 use quire_engine::transaction::request::{
     Enlistment, MarkerStatus, Markers, Participant, Request, Response, TransactionState,
@@ -55,8 +57,8 @@ fn a_verification_waits_for_the_append_that_added_its_partition() {
     rig.send(add(identity(1, 0), &[0]));
     let verification = rig.send(verify(identity(1, 0), &[0]));
     rig.fail_appends(0);
-    assert!(matches!(rig.replies[&verification], Err(TransactionError::Rejected(_))));
-    assert!(matches!(rig.call(verify(identity(1, 0), &[0])), Err(TransactionError::InvalidState(_))));
+    assert_matches!(rig.replies[&verification], Err(TransactionError::Rejected(_)));
+    assert_matches!(rig.call(verify(identity(1, 0), &[0])), Err(TransactionError::InvalidState(_)));
 }
 
 /// In protocol 1 the request may belong to a later transaction, which only the next coordinator has seen.
@@ -66,7 +68,7 @@ fn a_deposed_coordinator_confirms_no_repeated_commit() {
     rig.call(end(identity(1, 0), Commit, V1)).expect("it commits");
     let repeated = rig.send(end(identity(1, 0), Commit, V1));
     rig.fail_appends(0);
-    assert!(matches!(rig.replies[&repeated], Err(TransactionError::Rejected(_))));
+    assert_matches!(rig.replies[&repeated], Err(TransactionError::Rejected(_)));
 }
 
 /// The next coordinator may have ended the transaction. A group that has reloaded since that marker would keep the offsets pending forever.
@@ -83,7 +85,7 @@ fn a_deposed_coordinator_confirms_no_group() {
         assert_eq!(rig.call(enlist(enlistment)), Ok(Response::Enlisted(TransactionNumber(1))));
         let repeated = rig.send(enlist(enlistment));
         rig.fail_appends(0);
-        assert!(matches!(rig.replies[&repeated], Err(TransactionError::Rejected(_))));
+        assert_matches!(rig.replies[&repeated], Err(TransactionError::Rejected(_)));
     }
 }
 

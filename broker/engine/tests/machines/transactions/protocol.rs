@@ -1,5 +1,6 @@
 //! The responses of both protocols, with the traps that other brokers fell into.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use quire_engine::transaction::TransactionError::{self, Fenced, InvalidState, ProducerIdMismatch};
@@ -40,17 +41,17 @@ fn times_out(rig: &mut Rig) {
 fn protocol_1_keeps_the_epoch_and_counts_transactions() {
     let (mut rig, first) = (Rig::initialized(), identity(1, 0));
     for outcome in [Commit, Abort] {
-        assert!(matches!(rig.call(end(first, outcome, V1)), Err(InvalidState(_))));
+        assert_matches!(rig.call(end(first, outcome, V1)), Err(InvalidState(_)));
     }
     for (expected, outcome, other) in [(1, Commit, Abort), (2, Abort, Commit)] {
-        assert!(matches!(rig.call(verify(first, &[0])), Err(InvalidState(_))));
+        assert_matches!(rig.call(verify(first, &[0])), Err(InvalidState(_)));
         assert_eq!(rig.call(add(first, &[0])), number(expected));
-        assert!(matches!(rig.call(verify(first, &[0, 1])), Err(InvalidState(_))));
+        assert_matches!(rig.call(verify(first, &[0, 1])), Err(InvalidState(_)));
         assert_eq!(rig.call(add(first, &[1])), number(expected));
         assert_eq!(rig.call(verify(first, &[0, 1])), number(expected));
         assert_eq!(rig.call(end(first, outcome, V1)), producer(1, 0));
         assert_eq!(rig.call(end(first, outcome, V1)), producer(1, 0));
-        assert!(matches!(rig.call(end(first, other, V1)), Err(InvalidState(_))));
+        assert_matches!(rig.call(end(first, other, V1)), Err(InvalidState(_)));
     }
     assert_eq!(rig.call(add(identity(1, 1), &[0])), Err(Fenced));
     assert_eq!(rig.call(add(identity(2, 0), &[0])), Err(ProducerIdMismatch));
@@ -61,8 +62,8 @@ fn protocol_2_ends_an_epoch_with_each_transaction_and_each_abort() {
     let mut rig = open_at(0);
     assert_eq!(rig.call(end(identity(1, 0), Commit, V2)), producer(1, 1));
     assert_eq!(rig.call(add(identity(1, 0), &[0])), Err(Fenced));
-    assert!(matches!(rig.call(end(identity(1, 0), Abort, V2)), Err(InvalidState(_))));
-    assert!(matches!(rig.call(end(identity(1, 1), Commit, V2)), Err(InvalidState(_))));
+    assert_matches!(rig.call(end(identity(1, 0), Abort, V2)), Err(InvalidState(_)));
+    assert_matches!(rig.call(end(identity(1, 1), Commit, V2)), Err(InvalidState(_)));
     for _ in 0..2 {
         assert_eq!(rig.call(end(identity(1, 1), Abort, V2)), producer(1, 2));
     }
@@ -94,7 +95,7 @@ fn a_repeated_commit_succeeds_at_a_new_coordinator_until_the_next_init() {
         let (mut rig, commit) = (open_at(0), end(identity(1, 0), Commit, protocol));
         let lost = rig.send(commit.clone());
         rig.fail_appends(1);
-        assert!(matches!(rig.replies[&lost], Err(TransactionError::Rejected(_))));
+        assert_matches!(rig.replies[&lost], Err(TransactionError::Rejected(_)));
         for _ in 0..2 {
             assert_eq!(rig.call(commit.clone()), producer(1, next));
             rig.fail_over();
@@ -149,7 +150,7 @@ fn an_operator_aborts_only_an_open_transaction() {
     let (mut rig, abort) = (open_at(0), Request::Abort { transactional_id: ID.into() });
     assert_eq!(rig.call(abort.clone()), Ok(Response::Done));
     assert_eq!(rig.call(end(identity(1, 0), Abort, V2)), Err(Fenced));
-    assert!(matches!(rig.call(abort), Err(InvalidState(_))));
+    assert_matches!(rig.call(abort), Err(InvalidState(_)));
     assert_eq!(
         rig.call(Request::Abort { transactional_id: "other".into() }),
         Err(TransactionError::UnknownId)

@@ -1,5 +1,6 @@
 //! Producers of both protocols compete for one id, by seed, while appends fail, markers are lost and the log is reloaded.
 
+use std::assert_matches;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -149,7 +150,7 @@ impl World {
             }
             (Request::Init { .. }, Response::Producer(next)) => self.adopt(*next),
             (request, response) => {
-                assert!(matches!((request, response), (Request::Abort { .. }, Response::Done)))
+                assert_matches!((request, response), (Request::Abort { .. }, Response::Done))
             }
         }
     }

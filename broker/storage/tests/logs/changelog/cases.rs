@@ -1,5 +1,7 @@
 //! Single rules for compacting transactions and for looking up their records.
 
+use std::assert_matches;
+
 use quire_storage::disk::Disk;
 use quire_storage::inspect::FileState;
 
@@ -219,7 +221,7 @@ fn skipping_aborted_records_takes_bounded_work() {
     log.leader.log.run_jobs(NO_SYNC);
     let (reader, key) = (log.leader.log.reader(), key_bytes(5));
     let last = reader.last_record_of_key(&key, Offset::MAX);
-    assert!(matches!(last, Err(KeyLookupError::TooManyAborted { .. })), "{last:?}");
+    assert_matches!(last, Err(KeyLookupError::TooManyAborted { .. }));
     let page = reader.records_of_key(&key, Offset(1)..Offset::MAX, 1000).expect("it is indexed");
     assert_eq!((page.records.len(), page.next), (0, Some(Offset(33))));
     log.write(None, &[(5, true)]);
@@ -309,7 +311,7 @@ fn inspection_reports_the_transactions_and_the_state_of_their_files() {
     assert_eq!(counts.open, log.leader.log.reader().open_transactions());
     assert_eq!(state(&log), Some(FileState::Intact));
     log.leader.disk.flip_bit(&files_with_suffix(&log.leader.disk, ".aborted")[1], 20, 0);
-    assert!(matches!(state(&log), Some(FileState::Damaged(_))));
+    assert_matches!(state(&log), Some(FileState::Damaged(_)));
     log.leader.disk.remove(&Path::new(DIR).join("transactions")).expect("it exists");
     assert_eq!(state(&log), Some(FileState::Missing));
 }

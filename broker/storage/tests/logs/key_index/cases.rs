@@ -1,5 +1,6 @@
 //! The bounds on the index's work and size, and single situations that random histories rarely reach.
 
+use std::assert_matches;
 use std::path::Path;
 
 use quire_protocol::batch::{Compression, Record};
@@ -65,7 +66,7 @@ fn a_log_without_the_setting_has_no_index_jobs_and_no_files() {
         }
     }
     assert_eq!(index_bytes(&disk), 0);
-    assert!(matches!(last_offset(&log, "k1"), Err(KeyLookupError::Disabled)));
+    assert_matches!(last_offset(&log, "k1"), Err(KeyLookupError::Disabled));
 }
 
 #[test]
@@ -89,7 +90,7 @@ fn a_lookup_reads_only_the_frame_of_its_record() {
     disk.inject(Fault::ReadFails { path, range: 20_000..1 << 20 });
     assert_eq!(last_offset(&log, "k3").expect("it needs only the first frame"), Some(3));
     assert_eq!(last_offset(&log, "absent").expect("it needs no frame"), None);
-    assert!(matches!(last_offset(&log, "new3"), Err(KeyLookupError::Read(_))));
+    assert_matches!(last_offset(&log, "new3"), Err(KeyLookupError::Read(_)));
 }
 
 #[test]
@@ -98,7 +99,7 @@ fn a_lookup_far_ahead_of_the_jobs_reports_a_build() {
     let (_, mut log) = new_log(&options);
     commit_records(&mut log, 10, "k", 7);
     (0..30).for_each(|_| append_ten(&mut log, "k", 7));
-    assert!(matches!(last_offset(&log, "k0"), Err(KeyLookupError::Building { .. })));
+    assert_matches!(last_offset(&log, "k0"), Err(KeyLookupError::Building { .. }));
     log.run_jobs(NO_SYNC);
     assert_matches_scan(&log.reader());
 }
@@ -113,7 +114,7 @@ fn an_existing_log_is_indexed_in_paced_steps_while_new_records_are_found() {
     // Appends, syncs and the indexing of new records do not wait for the step.
     commit_records(&mut log, 200, "new", 10);
     assert_eq!(last_offset(&log, "new9").expect("above the gap"), Some(3199));
-    assert!(matches!(last_offset(&log, "k1"), Err(KeyLookupError::Building { indexed_to: Offset::ZERO })));
+    assert_matches!(last_offset(&log, "k1"), Err(KeyLookupError::Building { indexed_to: Offset::ZERO }));
 
     let mut paced_bytes = step.paced_bytes();
     log.complete(step.run());
@@ -147,7 +148,7 @@ fn a_stop_does_not_wait_for_a_build_and_the_next_open_continues_it() {
     log.close().expect("no job is running");
 
     let (mut log, _) = open(&disk, &options).expect("intact");
-    assert!(matches!(last_offset(&log, "absent"), Err(KeyLookupError::Building { indexed_to: Offset(400) })));
+    assert_matches!(last_offset(&log, "absent"), Err(KeyLookupError::Building { indexed_to: Offset(400) }));
     log.run_jobs(SYNC);
     assert_matches_scan(&log.reader());
 }
@@ -186,7 +187,7 @@ fn an_idle_log_writes_its_entries_and_holds_no_descriptor() {
     // A lack of descriptors is not damage.
     let files = read_index_files(&disk);
     disk.inject(Fault::FewDescriptors { count: 0 });
-    assert!(matches!(last_offset(&log, "absent"), Err(KeyLookupError::Building { .. })));
+    assert_matches!(last_offset(&log, "absent"), Err(KeyLookupError::Building { .. }));
     disk.heal();
     log.run_jobs(SYNC);
     assert_eq!(read_index_files(&disk), files);
@@ -265,7 +266,7 @@ fn a_log_that_is_fetched_again_with_more_records_is_indexed_again() {
         } else {
             log.restart_at(Offset::ZERO);
             let reset = next_job(&mut log, NO_SYNC, JobKind::Cut);
-            assert!(matches!(last_offset(&log, "k1"), Err(KeyLookupError::Building { .. })));
+            assert_matches!(last_offset(&log, "k1"), Err(KeyLookupError::Building { .. }));
             log.complete(reset.run());
         }
         assert_eq!(log.end_offset(), Offset::ZERO);
@@ -407,7 +408,7 @@ fn a_build_that_cannot_read_the_log_fails_lookups_and_is_reported_once() {
     for attempt in 0..3 {
         log.record_segment_growth(NOW.into(), false);
         log.run_jobs(SYNC);
-        assert!(matches!(last_offset(&log, "absent"), Err(KeyLookupError::Read(_))));
+        assert_matches!(last_offset(&log, "absent"), Err(KeyLookupError::Read(_)));
         assert_eq!(log.take_compaction_error().is_some(), attempt == 0);
     }
     disk.heal();
@@ -416,7 +417,7 @@ fn a_build_that_cannot_read_the_log_fails_lookups_and_is_reported_once() {
         let step = next_job(&mut log, SYNC, JobKind::BuildKeyIndex);
         log.complete(step.run());
     }
-    assert!(matches!(last_offset(&log, "absent"), Err(KeyLookupError::Building { .. })));
+    assert_matches!(last_offset(&log, "absent"), Err(KeyLookupError::Building { .. }));
 }
 
 #[test]
@@ -427,7 +428,7 @@ fn a_build_that_lacks_descriptors_reports_no_error_of_the_log() {
     disk.inject(Fault::FewDescriptors { count: 0 });
     log.complete(step.run());
     assert!(log.take_compaction_error().is_none());
-    assert!(matches!(last_offset(&log, "absent"), Err(KeyLookupError::Building { .. })));
+    assert_matches!(last_offset(&log, "absent"), Err(KeyLookupError::Building { .. }));
 }
 
 #[test]

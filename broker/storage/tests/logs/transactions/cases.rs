@@ -1,5 +1,6 @@
 //! Single scenarios, among them the faults that other brokers have had.
 
+use std::assert_matches;
 use std::path::Path;
 
 use quire_protocol::batch::{self, HEADER_LEN, ProducerIdentity};
@@ -59,7 +60,7 @@ fn follower_of(leader: &Harness, start: u64) -> Harness {
     follower.log.run_jobs(SYNC);
     for frame in leader.frames.iter().filter(|frame| frame.header.base_offset.0 >= start) {
         while let Err(error) = follower.log.append_frames(vec![frame.bytes.clone().into()]) {
-            assert!(matches!(error.kind, AppendFramesErrorKind::Append(AppendErrorKind::NoSpaceYet)));
+            assert_matches!(error.kind, AppendFramesErrorKind::Append(AppendErrorKind::NoSpaceYet));
             follower.log.run_jobs(SYNC);
         }
     }
@@ -152,7 +153,7 @@ fn only_logs_with_transactions_get_a_new_version_and_new_files() {
     assert_eq!((log_version(&leader.disk), files_with_suffix(&leader.disk, "transactions").len()), (1, 0));
     assert!(!leader.log.reader().has_transactions());
     let refused = leader.try_append(vec![Abort(1).build(1)]).expect_err("the manifest comes first");
-    assert!(matches!(refused.kind, AppendErrorKind::NoSpaceYet));
+    assert_matches!(refused.kind, AppendErrorKind::NoSpaceYet);
     leader.commit_batch(Abort(1).build(1));
     assert!(leader.log.reader().has_transactions());
     let mut follower = follower_of(&leader, 0);
@@ -203,7 +204,7 @@ fn old_ranges_move_to_files_that_are_rebuilt_and_deleted_with_the_log() {
     let resident =
         || reader.read_committed(Offset(36), 1, Offset::MAX, Residency::Resident).map(|read| read.1.len());
     assert!(reader.read(Offset(36), 1, Offset::MAX, Residency::Resident).is_ok());
-    assert!(matches!(resident(), Err(ReadError::NotResident)), "the range has left memory");
+    assert_matches!(resident(), Err(ReadError::NotResident), "the range has left memory");
     read(&harness.log, 36, 1);
     assert_eq!(resident().expect("its block is cached"), 1);
 
@@ -234,7 +235,7 @@ fn damage_that_hides_the_state_fails_committed_reads() {
     let (log, report) = open(&disk, &small_options()).expect("the manifest is intact");
     assert!(log.is_corrupt() && report.is_suspect && log.last_stable_offset() <= Offset(1));
     let read = log.reader().read_committed(Offset(3), 9999, Offset::MAX, Residency::Any);
-    assert!(matches!(read, Err(ReadError::Corrupt { .. })), "{read:?}");
+    assert_matches!(read, Err(ReadError::Corrupt { .. }));
 }
 
 /// A backup of a running broker had the segments from before a deletion, and the snapshot from after it. It served aborted records.
@@ -295,7 +296,7 @@ fn a_log_with_a_missing_or_short_segment_opens_corrupt_and_a_reset_repairs_it() 
         let (mut log, _) = open(disk, &small_options()).expect("the manifest is intact");
         assert!(log.is_corrupt());
         let read = |log: &Log| log.reader().read_committed(Offset(45), 1, Offset::MAX, Residency::Any);
-        assert!(matches!(read(&log), Err(ReadError::Corrupt { .. })));
+        assert_matches!(read(&log), Err(ReadError::Corrupt { .. }));
         log.restart_at(Offset(45));
         log.run_jobs(SYNC);
         assert!(read(&log).is_ok() && log.last_stable_offset() == Offset(45));
@@ -343,7 +344,7 @@ fn a_concurrent_reader_never_receives_an_aborted_record() {
                         );
                     }
                 }
-                Err(error) => assert!(matches!(error, ReadError::OutOfRange { .. }), "{error}"),
+                Err(error) => assert_matches!(error, ReadError::OutOfRange { .. }, "{error}"),
             }
         }
     });
@@ -355,7 +356,7 @@ fn a_cut_has_the_transactions_that_are_open_at_the_high_watermark() {
     let mut follower = Harness::new(SimDisk::new(2), small_options());
     for frame in &leader.frames {
         while let Err(error) = follower.log.append_frames(vec![frame.bytes.clone().into()]) {
-            assert!(matches!(error.kind, AppendFramesErrorKind::Append(AppendErrorKind::NoSpaceYet)));
+            assert_matches!(error.kind, AppendFramesErrorKind::Append(AppendErrorKind::NoSpaceYet));
             follower.log.run_jobs(SYNC);
         }
     }

@@ -1,5 +1,6 @@
 //! After every append, cut, reset and stop, a log's transactions equal those that a search of its batches finds.
 
+use std::assert_matches;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -190,7 +191,7 @@ impl World {
             if self.disk.is_stopped() {
                 return;
             }
-            assert!(matches!(error.kind, AppendErrorKind::NoSpaceYet), "{error}");
+            assert_matches!(error.kind, AppendErrorKind::NoSpaceYet, "{error}");
             batches = error.batches;
             let job = self.log.next_job(NO_SYNC).or_else(|| self.jobs.pop()).expect("a job makes space");
             self.log.complete(job.run());

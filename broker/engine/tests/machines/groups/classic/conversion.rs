@@ -1,5 +1,6 @@
 //! A classic group is converted when another kind of member joins, and back when the last one has left.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -283,7 +284,7 @@ fn a_group_that_needs_its_own_assignor_is_not_converted() {
         let (mut classic, member) = group_of(join.clone(), assigned.clone());
         let records = classic.rig.log.len();
         let refused = classic.rig.heartbeat(join_request("m1", &["a"])).expect_err(why);
-        assert!(matches!(refused, CoordinatorError::NotConvertible { .. }), "{refused}");
+        assert_matches!(refused, CoordinatorError::NotConvertible { .. }, "{refused}");
         assert!(refused.to_string().contains(why), "{refused}");
         assert_eq!(
             (classic.heartbeat(&member, 1), classic.rig.log.len()),

@@ -1,5 +1,6 @@
 //! The kind, description and limits of classic groups.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -30,7 +31,7 @@ fn an_empty_group_changes_its_protocol_and_keeps_its_offsets() {
     let refused = classic
         .request(ClassicRequest::Join(JoinGroup { protocol_type: "connect".into(), ..consumer_join("c1") }))
         .expect_err("the group has a native member");
-    assert!(matches!(refused, CoordinatorError::OtherProtocol { .. }));
+    assert_matches!(refused, CoordinatorError::OtherProtocol { .. });
     assert_eq!(classic.rig.offsets(), [(partition("a", 0), 5)].into());
     classic.rig.try_heartbeat(heartbeat_request("m1", -1));
     assert_eq!(classic.join_now(consumer_join("c1")).generation.0, generation + 3);

@@ -1,5 +1,6 @@
 //! Static members: a new process replaces the member with the same instance id.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -91,10 +92,10 @@ fn static_member_returning_while_syncing_triggers_rebalance() {
     rejoins.into_iter().for_each(|id| drop(classic.take_join_response(id)));
     let waits = classic.sync(&member, generation + 1, &[]);
     let back = classic.join(static_join("i1"));
-    assert!(matches!(
+    assert_matches!(
         classic.take_response(waits),
         Some(Err(CoordinatorError::InstanceInUse { .. } | CoordinatorError::Rebalancing { .. }))
-    ));
+    );
     assert!(classic.take_response(back).is_none());
     let late = classic.sync(&leader, generation + 1, &[(&leader, "a0"), (&member, "a1")]);
     assert_eq!(classic.take_response(late), Some(rebalancing_error()));
@@ -136,7 +137,7 @@ fn parked_request_is_fenced_when_instance_is_replaced() {
     let changed = JoinGroup { protocols: protocols(&["range"], &metadata), ..static_join("i1") };
     let waits = classic.join(JoinGroup { member, ..changed.clone() });
     classic.join(changed);
-    assert!(matches!(classic.take_response(waits), Some(Err(CoordinatorError::InstanceInUse { .. }))));
+    assert_matches!(classic.take_response(waits), Some(Err(CoordinatorError::InstanceInUse { .. })));
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! The state table: the effect of each request and timeout in each phase.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use quire_engine::group::classic::request::{ClassicRequest, ClassicResponse, JoinGroup, SyncGroup};
@@ -359,7 +360,7 @@ fn wrong_generation_protocol_member_or_principal_is_rejected() {
     };
     assert!(classic.request(sync("consumer", "range")).is_ok());
     for other in [sync("connect", "range"), sync("consumer", "sticky")] {
-        assert!(matches!(classic.request(other), Err(CoordinatorError::OtherProtocol { .. })));
+        assert_matches!(classic.request(other), Err(CoordinatorError::OtherProtocol { .. }));
     }
     let join = classic.join(JoinGroup { principal: "mallory".into(), ..rejoin(member) });
     assert_eq!(code(classic.take_response(join)), ErrorCode::NotAuthorized);

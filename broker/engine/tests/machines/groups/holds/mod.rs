@@ -5,6 +5,7 @@ mod member;
 pub mod simulation;
 mod stale_commits;
 
+use std::assert_matches;
 use std::ops::Range;
 use std::time::Duration;
 
@@ -146,10 +147,10 @@ fn a_reset_that_moves_nothing_keeps_the_undo_and_the_fence_of_the_one_before() {
         number,
         enlisted_after: rig.now.time,
     };
-    assert!(matches!(
+    assert_matches!(
         rig.request(Request::CommitInTransaction(late)),
         Err(CoordinatorError::StaleMemberEpoch { .. })
-    ));
+    );
 }
 
 #[test]

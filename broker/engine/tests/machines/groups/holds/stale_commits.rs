@@ -1,5 +1,6 @@
 //! kafka-go exits if its last commit is rejected, and @platformatic/kafka repeats that commit once it has the partition back.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -174,7 +175,7 @@ fn a_stale_commit_in_a_transaction_fails() {
             vec![offset(partition("a", 0), 81)],
         );
         let outcome = send_commit(&mut service.classic.rig, transaction(1, 0, 1), commit);
-        assert!(matches!(outcome, Err(CoordinatorError::StaleMemberEpoch { .. })), "{outcome:?}");
+        assert_matches!(outcome, Err(CoordinatorError::StaleMemberEpoch { .. }));
         service.rebalance();
     }
 }

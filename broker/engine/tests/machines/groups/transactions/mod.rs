@@ -2,6 +2,7 @@
 
 pub mod simulation;
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -113,8 +114,8 @@ fn offsets_are_pending_until_the_marker() {
         let other =
             FetchOffsets { group: GROUP.into(), partitions: Some(vec![partition("a", 1)]), fetcher: None };
         let response = rig.request(Request::FetchStableOffsets(other));
-        assert!(matches!(response, Ok(Response::StableOffsets { unstable, .. }) if unstable.is_empty()));
-        assert!(matches!(rig.describe().pending[..], [(_, ProducerId(7), _)]));
+        assert_matches!(response, Ok(Response::StableOffsets { unstable, .. }) if unstable.is_empty());
+        assert_matches!(rig.describe().pending[..], [(_, ProducerId(7), _)]);
         end(&mut rig, transaction(7, 0, 1), outcome);
         let offsets = [(partition("a", 0), expected), (partition("a", 1), 4)];
         assert_eq!(fetch_stable(&mut rig), (offsets.into(), Partitions::new()));
