@@ -58,7 +58,8 @@ impl BrokerProcess {
     }
 
     pub(crate) fn bench_target(&self) -> Result<Target> {
-        let probe = Probe::new(vec![BrokerProbe { process: Some(self.pid()?), admin: None }]);
+        let probe =
+            Probe::new(vec![BrokerProbe { process: Some(self.pid()?), admin: None, token_file: None }]);
         Ok(Target::existing(Endpoint::Native(Box::new(self.profile()?)), probe))
     }
 

@@ -327,7 +327,7 @@ impl Builder {
         self
     }
 
-    /// The TCP address of the admin server, which has no access control. Default: none.
+    /// The TCP address of the admin server. Beyond loopback, it admits every client. Default: none.
     pub fn admin(mut self, address: Option<SocketAddr>) -> Builder {
         self.admin = address;
         self

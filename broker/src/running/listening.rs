@@ -8,15 +8,13 @@ use crate::config::{Config, KafkaSecurity};
 use crate::listeners::http::AdminListener;
 use crate::listeners::kafka::KafkaListener;
 
-pub(super) async fn bind_admin(
-    listen: Option<SocketAddr>,
-) -> Result<Option<(AdminListener, SocketAddr)>, StartError> {
-    let Some(address) = listen else { return Ok(None) };
+pub(super) async fn bind_admin(settings: &Config) -> Result<Option<(AdminListener, SocketAddr)>, StartError> {
+    let Some(address) = settings.admin_listen else { return Ok(None) };
     let listening = |source| StartError::Listen { address, source };
     let listener = AdminListener::bind(address).await.map_err(listening)?;
     let bound = listener.address().map_err(listening)?;
-    if !bound.ip().is_loopback() {
-        tracing::warn!(address = %bound, "the admin server has no access control and is not on loopback");
+    if !bound.ip().is_loopback() && settings.admin_token_file.is_none() {
+        tracing::warn!(address = %bound, "the admin server has no access control and is not on loopback; set admin.token_file");
     }
     Ok(Some((listener, bound)))
 }

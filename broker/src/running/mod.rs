@@ -127,7 +127,7 @@ impl Running {
         let mut native = NativeListener::bind(&settings.network, server, &member.reset_key)
             .map_err(|source| StartError::Listen { address: settings.network.listen, source })?;
         let address = native.address;
-        let admin = bind_admin(settings.admin_listen).await?;
+        let admin = bind_admin(&settings).await?;
         let admin_address = admin.as_ref().map(|(_, address)| *address);
         let kafka = bind_kafka(&settings)?;
         let kafka_address = kafka.first().map(|(_, address)| *address);

@@ -9,9 +9,6 @@ mod noise;
 mod poll;
 pub mod s3;
 
-// Cargo.toml says why this dependency is there.
-use rand as _;
-
 pub use embedded::{EmbeddedCluster, EmbeddedNode, start_when_free};
 pub use files::{copy_all, saved_variants};
 pub use fixtures::{fixture_archive, unpack_fixture};
