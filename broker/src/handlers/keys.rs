@@ -83,7 +83,7 @@ pub(super) fn check_placement(
     partition: TopicPartition,
     field: Option<NonZeroU32>,
 ) -> Result<(), RequestError> {
-    // Judged first, so that the image is at least as new.
+    // The lease is checked before the image is read, so that the image is at least as new as the check.
     let is_current = caller.context.cluster.has_current_metadata();
     let image = caller.image();
     let Some((placement, topic)) = field.map(Placement::decode).zip(image.topic(partition.topic)) else {

@@ -1,7 +1,7 @@
 //! The limits on the timestamps of produced records.
 //!
-//! The limits count from every time that may be the right one, so a broker that has a reason to doubt its clock accepts the record.
-//! A clock can also be wrong without any sign of it. So each refusal names the clock, and so does the status.
+//! The limits count from every time that may be right, so a broker whose clock is suspect accepts a correct timestamp.
+//! A broker cannot detect every wrong clock. Each refusal and the status therefore say how far the timestamp is from the clock.
 
 use quire_host::clock::{ClockSkew, SystemClock};
 use quire_protocol::batch::{TimestampLimits, ValidationError};
@@ -24,7 +24,7 @@ impl WritablePartition<'_> {
         }
     }
 
-    /// Returns the error for the producer. A refused timestamp is noted for the status, and compared with the clock in the message.
+    /// Returns the error for the producer. A refused timestamp is stored for the status, and the message compares it with the clock.
     pub(crate) fn on_invalid_records(&self, mut error: ValidationError) -> ValidationError {
         if let ValidationError::Timestamps { first, message, .. } = &mut error {
             let clock = &self.caller.context.clock;

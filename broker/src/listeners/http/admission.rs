@@ -73,7 +73,7 @@ impl Ends {
         matches!(owner, Ok(Some(user)) if user == 0 || user == rustix::process::geteuid().as_raw())
     }
 
-    /// Other systems do not name the owner of a socket.
+    /// Other systems do not report the owner of a socket.
     #[cfg(not(target_os = "linux"))]
     fn is_own_account(self) -> bool {
         true
