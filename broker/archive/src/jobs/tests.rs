@@ -209,6 +209,13 @@ fn upload_takes_whole_objects_and_leaves_the_rest_for_later() {
 }
 
 #[test]
+fn upload_takes_as_many_bytes_in_small_objects_as_in_full_ones() {
+    let mut leader = Leader::with_records(20);
+    leader.commit(ArchiveJob::Upload(UploadRange { bytes_max: Some(FRAME), ..ALL }));
+    assert_eq!(leader.ends(), Vec::from_iter(1..=8));
+}
+
+#[test]
 fn object_ends_before_its_append_times_span_too_long() {
     let mut leader = Leader::with_records(7);
     leader.limits.object_bytes = 100 * FRAME;

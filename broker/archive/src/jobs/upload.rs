@@ -27,8 +27,13 @@ pub(super) async fn extend(mut draft: Draft<'_>, range: UploadRange) -> Result<J
     }
     // The rest after whole objects waits for more records, because a small object costs as many requests as a large one.
     let whole = log.estimate_bytes_from(draft.manifest.end()) / range.object_bytes(&limits);
-    let count = if whole == 0 { limits.objects_at_once } else { limits.objects_at_once.min(whole as usize) };
-    put_objects(&mut draft, range, count).await?;
+    // A job takes as many bytes in small objects as in full ones, because each job also stores a manifest and commits a head.
+    let count_max = limits.objects_at_once * (limits.object_bytes / range.object_bytes(&limits)) as usize;
+    let mut left = if whole == 0 { limits.objects_at_once } else { count_max.min(whole as usize) };
+    while left > 0 && put_objects(&mut draft, range, left.min(limits.objects_at_once)).await? {
+        left = left.saturating_sub(limits.objects_at_once);
+    }
+
     let removed_since = log.compaction_bounds().removed_to > removed_to.max(head.end);
     match draft.manifest.end() > head.end && !removed_since {
         true => draft.store().await,

@@ -115,8 +115,11 @@ impl Log {
     /// Returns the split of the oldest segment, if one is due. The first `settled` segments may be copied.
     pub(super) fn due_split(&self, settings: &SplitSettings, settled: usize) -> Option<Split> {
         let (segments, log_start) = (self.segments(), self.start_offset());
-        let oldest =
-            segments[..settled].first().filter(|oldest| !oldest.is_empty() && oldest.end() > log_start)?;
+        let (listed, oldest) = self.manifest.segments[..settled].first().zip(segments.first())?;
+        // A deletion that is under way has removed its segments for readers, and not yet from the manifest.
+        if listed.name != oldest.name() || oldest.is_empty() || oldest.end() <= log_start {
+            return None;
+        }
         let previous = self.compacting.last_split;
 
         let excess_bytes =

@@ -1,6 +1,5 @@
 //! A producer's records never count as damage. Earlier releases stored any batch with a right checksum, and their logs stay usable.
 
-use std::assert_matches;
 use std::path::Path;
 
 use bytes::Bytes;
@@ -74,7 +73,7 @@ fn without_the_rule_a_lookup_by_time_reports_damage() {
     quire_storage::mutant::treat_records_as_damage(true);
     let found = harness.log.reader().offset_at_time(Timestamp(21), harness.end());
     quire_storage::mutant::treat_records_as_damage(false);
-    assert_matches!(found, Err(quire_storage::ReadError::Corrupt { offset: Offset(3), .. }));
+    std::assert_matches!(found, Err(quire_storage::ReadError::Corrupt { offset: Offset(3), .. }));
 }
 
 #[test]

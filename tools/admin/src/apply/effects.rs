@@ -6,6 +6,7 @@ use quire_command::failure::Failure;
 use quire_command::needs::{self, Records, Removal};
 use quire_command::topic::{growth, record_loss};
 use quire_command::{access_preview, output};
+use quire_protocol::acl::PermissionType;
 use quire_protocol::{CollectBTree, limits};
 
 use super::ApplyArgs;
@@ -70,9 +71,18 @@ pub(super) async fn print(
             output::note(&format!("warning: {}", output::one_line(&grant.sentence)));
         }
     }
+
+    // A preview that has failed has only its own warning.
+    let is_unknown = is_unchecked || preview.remaining.is_none() && !preview.warnings.is_empty();
+    let may_open = |change: &Change| match &change.request {
+        Request::AddRole(_) => true,
+        Request::AddEntry(entry) => entry.permission == PermissionType::Allow,
+        Request::RemoveEntry(entry) => entry.permission == PermissionType::Deny,
+        _ => false,
+    };
     Ok(AccessEffects {
         cuts_off_clients: is_unchecked || preview.warns_of_more_than_openings(),
-        opens_unnamed_topics: preview.opening_count > 0,
+        opens_unnamed_topics: preview.opening_count > 0 || is_unknown && plan.iter().any(may_open),
     })
 }
 
