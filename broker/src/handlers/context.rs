@@ -77,6 +77,11 @@ impl Context {
         self.metadata.image()
     }
 
+    /// See [`Partitions::wait_for_stranded_requests`].
+    pub(crate) fn wait_for_stranded_requests(&self) -> impl Future<Output = ()> + use<> {
+        self.partitions.wait_for_stranded_requests()
+    }
+
     /// Records an event in the audit log. The event is not built while auditing is off.
     pub(crate) fn audit(&self, event: impl FnOnce() -> Event) {
         if let Some(log) = &self.features.audit {

@@ -461,11 +461,13 @@ mod tests {
             at in any::<prop::sample::Index>(),
             byte in any::<u8>(),
             is_time in any::<bool>(),
+            is_at_end in any::<bool>(),
         ) {
             let sealed = sealed_bounds(&frames);
             let (mut offsets, mut times) = index_of(&frames, 1).encode(SEGMENT_NAME, &sealed);
             let body = if is_time { &mut times } else { &mut offsets };
-            let at = at.index(body.len());
+            // Other entries hardly ever stay in order.
+            let at = if is_at_end { body.len() - 1 - at.index(TIME_ENTRY_LEN) } else { at.index(body.len()) };
             body[at] = byte;
             let Ok(index) = SegmentIndex::decode(SEGMENT_NAME, &sealed, &offsets, &times) else {
                 return Err(TestCaseError::reject("not valid"));

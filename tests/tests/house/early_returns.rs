@@ -29,7 +29,8 @@ fn early_returns(source: &str) -> Vec<usize> {
             }
             _ => false,
         };
-        if is_early {
+        // An error, such as a rejected case of a generated test, is no pass.
+        if is_early && !code.contains("return Err(") {
             found.push(index + 1);
         }
         previous = code;

@@ -121,7 +121,7 @@ async fn log_in_and_serve(
     let _listed = context.features.logins.connections.add(&login, address.ip(), Protocol::Kafka);
     let client =
         Client::new(Arc::clone(context), Arc::clone(listener), login.principal.clone(), address, host);
-    let stranded = context.partitions.wait_for_stranded_requests();
+    let stranded = context.wait_for_stranded_requests();
     // The set polls these rare events only when one of them fires, and not for each request.
     let mut closing = FuturesUnordered::from_iter([async {
         tokio::select! {

@@ -108,7 +108,7 @@ async fn serve_connection(connection: Connection, address: SocketAddr, context: 
     tokio::select! {
         () = serve_streams(&session, &connection, slot) => {}
         () = context.cluster.wait_until_removed() => close_as_removed(&connection, &context),
-        () = context.partitions.wait_for_stranded_requests() => {
+        () = context.wait_for_stranded_requests() => {
             connection.close(close_code(ErrorCode::Unavailable), b"the broker's disk hangs, and other brokers lead its partitions");
         }
         why = login.wait_until_revoked(&context) => {

@@ -674,7 +674,7 @@ proptest! {
                 }
                 5 if who > 0 => {
                     followed.insert(who);
-                    follow(who, Some(4), durable[&who], Some((5, end))).clone()
+                    follow(who, Some(5), durable[&who], Some((5, end)))
                 }
                 6 | 7 => match sent.pop() {
                     // The proposal reaches the controller, and its response may be lost.
