@@ -211,7 +211,7 @@ def schedule(faults: Faults) -> list[tuple[str, Fault]]:
 
 def suffer_hung_disk(cluster: Hosts, applications: list[Application], *, is_controller: bool) -> None:
     """Every producer and every member must continue while the disk hangs. A controller's disk also stops its metadata."""
-    (status,) = cluster.json("cluster", "status")
+    (status,) = wait_for("the status", lambda: cluster.json("cluster", "status"))
     host = next(host for host in HOSTS if (cluster.ids[host] == status["controller"]) == is_controller)
     for description in hang_disk(cluster, host):
         print(f"hung disk: {description}, {'the' if is_controller else 'not the'} controller", flush=True)
@@ -219,6 +219,7 @@ def suffer_hung_disk(cluster: Hosts, applications: list[Application], *, is_cont
         time.sleep(1)
         with ThreadPoolExecutor(len(applications)) as pool:
             list(pool.map(wait_for_new_records, applications, itertools.repeat(began)))
+    wait_for("the broker's return", lambda: cluster.succeeds("cluster", "status"))
     recover(cluster, applications)
 
 
