@@ -78,7 +78,15 @@ pub(crate) struct RunReader {
     run: Arc<Run>,
     file: Arc<dyn DiskFile>,
     block_number: Option<u64>,
-    block: Vec<Entry>,
+    /// Entries are decoded one by one, because a search looks at few of them.
+    block: Vec<u8>,
+}
+
+impl Entry {
+    fn decode(bytes: &[u8; ENTRY_LEN as usize]) -> Entry {
+        let both = u128::from_le_bytes(*bytes);
+        Entry { hash: both as u64, offset: Offset((both >> 64) as u64) }
+    }
 }
 
 impl RunName {
@@ -141,7 +149,8 @@ impl RunTrailer {
 
     /// The fields that identify the file. Each block's CRC starts with them, so a block of another file is never accepted.
     fn identity(&self) -> Vec<u8> {
-        let mut bytes = self.seed.0.to_vec();
+        let mut bytes = Vec::with_capacity(TRAILER_LEN);
+        bytes.put_slice(&self.seed.0);
         for number in [self.name.start.0, self.name.end.0, self.name.serial] {
             bytes.put_u64_le(number);
         }
@@ -272,7 +281,7 @@ impl RunReader {
             return Ok(None);
         }
         self.select_block(position / BLOCK_ENTRIES)?;
-        Ok(Some(self.block[(position % BLOCK_ENTRIES) as usize]))
+        Ok(Some(Entry::decode(&self.block_entries()[(position % BLOCK_ENTRIES) as usize])))
     }
 
     /// The lowest of `offsets` that has an entry with this hash.
@@ -312,13 +321,15 @@ impl RunReader {
             };
             probes += 1;
             self.select_block(number)?;
-            let (first, last) = (self.block[0], self.block[self.block.len() - 1]);
+            let entries = self.block_entries();
+            let (first, last) = (Entry::decode(&entries[0]), Entry::decode(&entries[entries.len() - 1]));
             if target <= first {
                 (high, high_hash) = (number, first.hash);
             } else if target > last {
                 (low, low_hash) = (number + 1, last.hash);
             } else {
-                return Ok(number * BLOCK_ENTRIES + self.block.partition_point(|it| *it < target) as u64);
+                let before = entries.partition_point(|bytes| Entry::decode(bytes) < target);
+                return Ok(number * BLOCK_ENTRIES + before as u64);
             }
         }
         Ok((low * BLOCK_ENTRIES).min(self.run.trailer.entry_count))
@@ -326,27 +337,27 @@ impl RunReader {
 
     fn select_block(&mut self, number: u64) -> io::Result<()> {
         if self.block_number != Some(number) {
-            self.block = self.read_block(number).inspect_err(|error| self.run.record_failure(error))?;
+            self.block_number = None;
+            self.read_block(number).inspect_err(|error| self.run.record_failure(error))?;
             self.block_number = Some(number);
         }
         Ok(())
     }
 
-    fn read_block(&self, number: u64) -> io::Result<Vec<Entry>> {
+    fn block_entries(&self) -> &[[u8; ENTRY_LEN as usize]] {
+        self.block[BLOCK_HEADER_LEN as usize..].as_chunks().0
+    }
+
+    fn read_block(&mut self, number: u64) -> io::Result<()> {
         let count = (self.run.trailer.entry_count - number * BLOCK_ENTRIES).min(BLOCK_ENTRIES);
-        let mut buffer = [0; BLOCK_LEN as usize];
-        let bytes = &mut buffer[..(BLOCK_HEADER_LEN + count * ENTRY_LEN) as usize];
-        self.file.read_exact_at(number * BLOCK_LEN, bytes)?;
-        let mut rest = &*bytes;
+        self.block.resize((BLOCK_HEADER_LEN + count * ENTRY_LEN) as usize, 0);
+        self.file.read_exact_at(number * BLOCK_LEN, &mut self.block)?;
+        let mut rest = &self.block[..];
         let crc = rest.get_u32_le();
         let is_intact = crc == self.run.trailer.block_crc(rest)
             && u64::from(rest.get_u32_le()) == count
             && rest.get_u64_le() == number;
-        if !is_intact {
-            return Err(damage_error("a block is damaged"));
-        }
-        let entries = rest.as_chunks::<16>().0.iter().map(|bytes| u128::from_le_bytes(*bytes));
-        Ok(entries.map(|both| Entry { hash: both as u64, offset: Offset((both >> 64) as u64) }).collect())
+        if is_intact { Ok(()) } else { Err(damage_error("a block is damaged")) }
     }
 }
 
