@@ -139,7 +139,7 @@ impl Log {
         retention: Option<Duration>,
         retention_bytes: Option<u64>,
     ) -> Offset {
-        self.record_segment_growth(now, true);
+        self.record_segment_growth(now);
         if retention.is_some() {
             self.fix_active_append_time(now);
         }
@@ -190,14 +190,22 @@ impl Log {
     }
 
     /// Records when segments grew, by the monotonic clock. A follower, which may lead later, calls this
-    /// periodically instead of [`Log::retain`]. Unless `is_new`, the records that arrived since the last call
-    /// age by their append times alone.
-    pub fn record_segment_growth(&mut self, now: RetentionClocks, is_new: bool) {
+    /// periodically instead of [`Log::retain`].
+    pub fn record_segment_growth(&mut self, now: RetentionClocks) {
         self.resume_key_indexing();
         let Some(uptime_ms) = now.uptime_ms() else { return };
         // The first check comes soon after the log is opened.
         let checked_at_ms = self.record_age_check(uptime_ms).unwrap_or(uptime_ms);
-        let checked_at_ms = is_new.then_some(checked_at_ms);
+        self.check_growth(Some(checked_at_ms));
+    }
+
+    /// Lets the records since the last check age by their append times alone. Call it after an append of copies, which can be much older
+    /// than their arrival. Otherwise each new replica would start their retention again.
+    pub fn age_by_append_times(&mut self) {
+        self.check_growth(None);
+    }
+
+    fn check_growth(&self, checked_at_ms: Option<u64>) {
         let segments = self.segments();
         let written = segments.iter().rev().filter(|segment| !segment.is_empty());
         let _ = written.take_while(|segment| segment.check_growth(checked_at_ms)).count();

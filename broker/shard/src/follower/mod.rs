@@ -530,8 +530,16 @@ impl FollowerRole {
             bytes += frame.len();
             count += 1;
         }
+
+        // A commit waits for an in-sync replica, so such a replica receives records that were just appended.
+        let committed =
+            self.watermarks.map_or(self.leader_high_watermark, |(high_watermark, _)| high_watermark);
+        let is_catching_up = committed > core.log.end_offset() || !core.shared.is_in_sync(core.broker);
         match core.log.append_checked_frames(&self.queued.make_contiguous()[..count]) {
             Ok(_) => {
+                if is_catching_up {
+                    core.log.age_by_append_times();
+                }
                 for frame in self.queued.drain(..count) {
                     core.producers.replay(frame.header(), frame.batch());
                 }

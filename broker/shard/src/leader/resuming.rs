@@ -179,6 +179,7 @@ impl ResumingRole {
         core.log.inherit_removals(self.head.end);
         match core.log.append_frames(group).map_err(|error| error.kind) {
             Ok(headers) => {
+                core.log.age_by_append_times();
                 for (header, frame) in headers.iter().zip(queued.drain(..headers.len())) {
                     core.producers.replay(header, &frame[frame::HEADER_LEN..]);
                 }

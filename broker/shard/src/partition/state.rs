@@ -102,8 +102,6 @@ pub(crate) struct PartitionCore {
     pub(crate) offsets_changed: bool,
     /// A salvage has stopped at a gap that the archive can fill, and continues after the download.
     pub(crate) has_unfinished_salvage: bool,
-    /// At the last retention check the replica was in the ISR, or had no records.
-    was_in_sync: bool,
     /// An earlier time, and the high watermark at that time.
     earlier_end: Option<(Time, Offset)>,
     /// Running log jobs and lookups by key.
@@ -205,7 +203,6 @@ impl PartitionCore {
             config,
             earlier_end: None,
             has_unfinished_salvage: false,
-            was_in_sync: log.end_offset() == Offset::ZERO,
             log,
             producers: ProducerStates::default(),
             replay_damage: None,
@@ -577,10 +574,7 @@ impl PartitionCore {
 
     /// Rolls an old active segment, because only sealed segments are compacted or deleted below the leader's log start.
     pub(crate) fn roll_if_old(&mut self, now: Now) {
-        // An in-sync replica receives fresh records. One that is catching up may receive old ones.
-        let is_in_sync = self.shared.is_in_sync(self.broker);
-        let is_new = std::mem::replace(&mut self.was_in_sync, is_in_sync) && is_in_sync;
-        self.log.record_segment_growth(retention_clocks(now), is_new);
+        self.log.record_segment_growth(retention_clocks(now));
         self.log.retain(now.timestamp, None, None);
     }
 

@@ -206,3 +206,16 @@ fn a_replica_that_missed_a_trim_reports_once_it_has_stored_the_log_start() {
         assert_eq!(has_reported(), !is_in_sync);
     }
 }
+
+#[test]
+fn copied_records_keep_their_age_if_the_replica_leads_before_its_next_check() {
+    let frames = leader_frames(2);
+    let mut follower = Follower::start(TopicConfig::default());
+    follower.rig.now.timestamp.0 += 8 * 24 * 3_600_000;
+    follower.fetch(&frames);
+
+    let assignment = Arc::new(Assignment::alone(BrokerId(0), LeaderEpoch(2)));
+    follower.rig.apply_and_run(Event::Configure { partition: PARTITION, assignment, config: Arc::default() });
+    (0..4).for_each(|_| follower.rig.advance_and_run(RETENTION_INTERVAL));
+    assert_eq!(follower.rig.handle().reader().log_start(), Offset(2));
+}

@@ -106,7 +106,7 @@ fn retention_after_merging_stays_within_the_precision() {
 fn merged_records_that_a_slow_clock_stamped_are_not_deleted_early() {
     let mut harness = filled_log(1, 10);
     let clocks = RetentionClocks { wall: Timestamp(50_000), uptime: Some(Duration::from_secs(1)) };
-    harness.log.record_segment_growth(clocks, true);
+    harness.log.record_segment_growth(clocks);
     assert_eq!(merge_until_done(&mut harness, &EAGER_MERGE), 4);
     harness.log.retain(clocks, Some(Duration::from_secs(10)), None);
     assert_eq!(harness.run_all_jobs(NO_SYNC).log_start, None);

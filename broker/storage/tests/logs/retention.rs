@@ -112,7 +112,6 @@ fn a_segment_ends_where_append_times_are_set_back() {
     assert_eq!([append(3650 * DAY_MS as i64), append(0), append(0)], [1, 2, 2]);
 }
 
-/// A replica that was copied today kept records of last week for another week once it led.
 #[test]
 fn records_replicated_while_catching_up_age_by_append_time() {
     let mut harness = Harness::new(SimDisk::new(1), small_options());
@@ -120,10 +119,11 @@ fn records_replicated_while_catching_up_age_by_append_time() {
         let uptime = Some(Duration::from_millis(days_up * DAY_MS));
         RetentionClocks { wall: harness.now, uptime }
     };
-    harness.log.record_segment_growth(clocks(&harness, 0), false);
+    harness.log.record_segment_growth(clocks(&harness, 0));
     (0..2).for_each(|_| append_full_segment(&mut harness));
     harness.now.0 += 8 * DAY_MS as i64;
-    harness.log.record_segment_growth(clocks(&harness, 1), false);
+    harness.log.age_by_append_times();
+    harness.log.record_segment_growth(clocks(&harness, 1));
     let deleted =
         |from, to| DeletedRange { from: Offset(from), to: Offset(to), reason: RetentionReason::Time };
     assert_eq!(run_retention(&mut harness, 1, None), Some(deleted(0, 1)));

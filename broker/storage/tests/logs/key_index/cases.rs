@@ -288,7 +288,7 @@ fn a_failed_write_or_sync_of_the_index_does_not_fail_the_log() {
         log.run_jobs(SYNC);
         assert!(!log.is_poisoned() && files_with_suffix(&disk, ".tmp").is_empty());
         let before = read_index_files(&disk);
-        log.record_segment_growth(NOW.into(), false);
+        log.record_segment_growth(NOW.into());
         log.run_jobs(SYNC);
         assert_ne!(read_index_files(&disk), before, "the retention check resumes the work");
         assert_matches_scan(&log.reader());
@@ -406,13 +406,13 @@ fn a_build_that_cannot_read_the_log_fails_lookups_and_is_reported_once() {
     let (disk, mut log) = new_log_with_gap();
     disk.inject(Fault::ReadFails { path: files_with_suffix(&disk, ".log").remove(1), range: 0..1 << 20 });
     for attempt in 0..3 {
-        log.record_segment_growth(NOW.into(), false);
+        log.record_segment_growth(NOW.into());
         log.run_jobs(SYNC);
         assert_matches!(last_offset(&log, "absent"), Err(KeyLookupError::Read(_)));
         assert_eq!(log.take_compaction_error().is_some(), attempt == 0);
     }
     disk.heal();
-    log.record_segment_growth(NOW.into(), false);
+    log.record_segment_growth(NOW.into());
     for _ in 0..3 {
         let step = next_job(&mut log, SYNC, JobKind::BuildKeyIndex);
         log.complete(step.run());

@@ -301,7 +301,7 @@ impl World {
         self.run_all_jobs();
         // Each round finds at least one of the damaged files.
         for _ in 0..20 {
-            self.log.record_segment_growth(self.now.into(), false);
+            self.log.record_segment_growth(self.now.into());
             self.run_all_jobs();
             let reader = self.log.reader();
             // The two kinds of lookups read different blocks of a run.
