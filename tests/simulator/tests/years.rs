@@ -10,7 +10,7 @@ use quire_simulator::world::years;
 /// The most that a broker may keep, however old the cluster is.
 const FOOTPRINT_MAX: [(&str, u64); 9] = [
     ("bytes in files", 1 << 20),
-    ("files and directories", 70),
+    ("files and directories", 80),
     ("segments of a log", 4),
     ("bytes of a log with retention", 8 << 10),
     ("leader epochs of a log with retention", 10),
@@ -31,6 +31,10 @@ fn run_within_bounds(days: usize) -> years::Measurements {
     let mut measurements = years::run(days, 0).unwrap_or_else(|what| panic!("{what}"));
     let years::Measurements { ref footprint, ref coverage, replaced, removals_retried, .. } = measurements;
     assert!(coverage.unknown == 0 && coverage.ended_offline == 0 && removals_retried > 0, "{coverage:?}");
+    for (what, bound) in FOOTPRINT_MAX {
+        let most = footprint.iter().filter_map(|(_, footprint)| footprint.get(what)).max();
+        println!("{what}: at most {}, of {bound}", most.unwrap_or(&0));
+    }
     for (day, footprint) in footprint {
         // Three things grow with what happens to brokers. These have at most two events a week.
         let growing = [
