@@ -210,7 +210,7 @@ fn a_replica_that_missed_a_trim_reports_once_it_has_stored_the_log_start() {
 #[test]
 fn copied_records_keep_their_age_if_the_replica_leads_before_its_next_check() {
     let frames = leader_frames(2);
-    let mut follower = Follower::start(TopicConfig::default());
+    let mut follower = Follower::start(throttled_config());
     follower.rig.now.timestamp.0 += 8 * 24 * 3_600_000;
     follower.fetch(&frames);
 
