@@ -10,7 +10,7 @@ use quire_simulator::world::years;
 /// The most that a broker may keep, however old the cluster is.
 const FOOTPRINT_MAX: [(&str, u64); 9] = [
     ("bytes in files", 1 << 20),
-    ("files and directories", 80),
+    ("files and directories", 73),
     ("segments of a log", 4),
     ("bytes of a log with retention", 8 << 10),
     ("leader epochs of a log with retention", 10),
