@@ -227,7 +227,8 @@ def wait_for_new_records(application: Application, since: float) -> None:
     first = next(application.numbers) + 1
     numbers = set(range(first, first + PROBE_RECORDS))
     while not numbers <= application.acknowledged() & application.received():
-        missing = f"{sorted(numbers - application.acknowledged())} unacknowledged, {sorted(numbers - application.received())} unread"
+        unacknowledged, unread = numbers - application.acknowledged(), numbers - application.received()
+        missing = f"{sorted(unacknowledged)} unacknowledged, {sorted(unread)} unread"
         assert time.monotonic() < since + HUNG_DISK_PAUSE_SECONDS_MAX, f"{application.topic} does not continue: {missing}"
         time.sleep(0.2)
     print(f"{application.topic}: continues after {time.monotonic() - since:.1f} s", flush=True)
