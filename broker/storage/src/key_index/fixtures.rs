@@ -11,9 +11,13 @@ use crate::{AppendContext, JobOptions, Log, LogOptions, NewBatch};
 
 /// Opens an empty log with a key index.
 pub(super) fn open_indexed(options: LogOptions) -> Log {
+    open_indexed_on(Arc::new(SimDisk::new(1)), options)
+}
+
+pub(super) fn open_indexed_on(disk: Arc<SimDisk>, options: LogOptions) -> Log {
     let partition = TopicPartition { topic: TopicId([1; 16]), partition: PartitionIndex(0) };
     let options = LogOptions { has_key_index: true, ..options };
-    Log::open(Arc::new(SimDisk::new(1)), Path::new("/log"), partition, options).expect("new").0
+    Log::open(disk, Path::new("/log"), partition, options).expect("new").0
 }
 
 /// Appends the records as one batch.

@@ -1,9 +1,11 @@
-//! Finds the first record of each of many ids. The ids share one scan of the tail, one open of each run, and one read of each frame.
+//! Finds the first record of each of many ids. The ids share one scan of the tail, and one read of each frame.
 //!
 //! The search runs in rounds. A round takes each id's next candidate from the index, and confirms it in the log. Only an id whose
 //! candidate was removed, aborted or a collision needs another round.
 
-use std::ops::ControlFlow;
+use std::io;
+use std::ops::{ControlFlow, Range};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use quire_protocol::batch;
@@ -11,7 +13,7 @@ use quire_protocol::ids::Offset;
 
 use super::candidate::{CandidateRead, CandidateReader};
 use super::lookup::{AttemptError, Snapshot};
-use super::run::{Entry, RunReader};
+use super::run::{Entry, Run, RunReader};
 use super::{HashSeed, KeyIndex, KeyLookupError};
 use crate::reader::LogReader;
 
@@ -26,6 +28,7 @@ struct IdLookup<'a> {
     found: Vec<Option<Offset>>,
     /// The work that false candidates may still cause (bytes).
     bytes_left: u64,
+    filtered_entries_max: u64,
 }
 
 /// The hash of each id, and the tail's entries with those hashes, sorted.
@@ -69,6 +72,7 @@ impl<'a> IdLookup<'a> {
             snapshot,
             found: vec![None; ids.len()],
             bytes_left: index.sizes.lookup_bytes_max,
+            filtered_entries_max: index.sizes.filtered_entries_max,
         })
     }
 
@@ -90,7 +94,7 @@ impl<'a> IdLookup<'a> {
 
     /// Moves each cursor to its id's next candidate, and drops those that have none.
     fn next_candidates(&self, mut searching: Vec<Cursor>) -> Result<Vec<Cursor>, AttemptError> {
-        let (Selection { hashes, tail }, shared) = (&self.snapshot.selected, self.reader.log.shared());
+        let Selection { hashes, tail } = &self.snapshot.selected;
         let mut candidates = Vec::new();
         // In this order, neighbours often find their block in the reader.
         searching.sort_unstable_by_key(|cursor| hashes[cursor.id]);
@@ -101,15 +105,8 @@ impl<'a> IdLookup<'a> {
             let Some(run) = span.run.as_ref().filter(|run| run.trailer.has_ids) else {
                 return Err(AttemptError::building(span.offsets.start));
             };
-            let failed = |_| AttemptError::Run(span.offsets.start);
-            let mut reader = RunReader::open(&*shared.disk, &shared.dir, run).map_err(failed)?;
-            for cursor in std::mem::take(&mut searching) {
-                let offsets = cursor.offset.max(span.offsets.start)..span.offsets.end;
-                match reader.first_offset(hashes[cursor.id], &offsets).map_err(failed)? {
-                    Some(offset) => candidates.push(Cursor { offset, ..cursor }),
-                    None => searching.push(cursor),
-                }
-            }
+            let found = self.search_run(run, &span.offsets, &mut searching);
+            candidates.extend(found.map_err(|_| AttemptError::Run(span.offsets.start))?);
         }
 
         for cursor in searching {
@@ -119,6 +116,44 @@ impl<'a> IdLookup<'a> {
                 && entry.offset < self.snapshot.offsets.end
             {
                 candidates.push(Cursor { offset: entry.offset, ..cursor });
+            }
+        }
+        Ok(candidates)
+    }
+
+    /// Takes the cursors whose id has a candidate among a run's `offsets` out of `searching`, and returns them at their candidates.
+    fn search_run(
+        &self,
+        run: &Arc<Run>,
+        offsets: &Range<Offset>,
+        searching: &mut Vec<Cursor>,
+    ) -> io::Result<Vec<Cursor>> {
+        let hashes = &self.snapshot.selected.hashes;
+        let shared = self.reader.log.shared();
+        let open = || RunReader::open(&*shared.disk, &shared.dir, run);
+
+        let filter = if run.trailer.entry_count <= self.filtered_entries_max {
+            run.filter.for_searches(searching.len(), run.trailer.block_count(), || open()?.build_filter())?
+        } else {
+            None
+        };
+        let may_be_in_run =
+            |cursor: &Cursor| filter.as_ref().is_none_or(|filter| filter.contains_hash(hashes[cursor.id]));
+        if !searching.iter().any(may_be_in_run) {
+            return Ok(Vec::new());
+        }
+
+        let mut reader = open()?;
+        let mut candidates = Vec::new();
+        for cursor in std::mem::take(searching) {
+            let mut first = None;
+            if may_be_in_run(&cursor) {
+                first = reader
+                    .first_offset(hashes[cursor.id], &(cursor.offset.max(offsets.start)..offsets.end))?;
+            }
+            match first {
+                Some(offset) => candidates.push(Cursor { offset, ..cursor }),
+                None => searching.push(cursor),
             }
         }
         Ok(candidates)
@@ -201,17 +236,19 @@ mod tests {
     use quire_protocol::condition::ID_HEADER;
 
     use super::*;
-    use crate::key_index::fixtures::{append, open_indexed};
+    use crate::disk::{Fault, SimDisk};
+    use crate::key_index::fixtures::{append, open_indexed_on};
     use crate::key_index::lock;
-    use crate::key_index::run::{Run, RunTrailer};
+    use crate::key_index::run::RunTrailer;
     use crate::{JobOptions, Log, LogOptions};
 
     const RECORDS: u64 = 99;
     const IDS: u64 = 60;
 
     /// Record `n` has the id `n % IDS`. Odd records also have that as their key. Most of them are in runs.
-    fn indexed_log() -> Log {
-        let mut log = open_indexed(LogOptions { key_index_run_entries: 16, ..LogOptions::default() });
+    fn indexed_log(disk: Arc<SimDisk>) -> Log {
+        let mut log =
+            open_indexed_on(disk, LogOptions { key_index_run_entries: 16, ..LogOptions::default() });
         let record = |number: u64| {
             let key = (number % 2 == 1).then(|| id(number % IDS));
             Record { key, ..Record::default() }.with_header(ID_HEADER, id(number % IDS))
@@ -239,12 +276,37 @@ mod tests {
 
     #[test]
     fn each_id_is_found_at_its_first_record_with_or_without_a_key() {
-        assert_finds_first_records(&indexed_log());
+        assert_finds_first_records(&indexed_log(Arc::new(SimDisk::new(1))));
+    }
+
+    #[test]
+    fn most_new_ids_need_no_file_until_the_idle_log_has_freed_its_filters() {
+        let disk = Arc::new(SimDisk::new(1));
+        let mut log = indexed_log(Arc::clone(&disk));
+        let reader = log.reader();
+        let is_known_as_new = |number: &u64| {
+            reader.first_offsets_of_ids(&[id(*number)], Offset::MAX).is_ok_and(|found| found == [None])
+        };
+        let count_without_files = || {
+            disk.inject(Fault::FewDescriptors { count: 0 });
+            let count = (2000..2100).filter(is_known_as_new).count();
+            disk.heal();
+            count
+        };
+
+        assert_eq!(count_without_files(), 0);
+        // Each run has one block, so the first search builds its filter.
+        assert!(is_known_as_new(&1000));
+        assert!(count_without_files() > 70);
+
+        log.release_key_index_memory();
+        log.run_jobs(JobOptions { sync: false });
+        assert_eq!(count_without_files(), 0);
     }
 
     #[test]
     fn runs_without_ids_serve_keys_and_no_id_until_they_are_rebuilt() {
-        let mut log = indexed_log();
+        let mut log = indexed_log(Arc::new(SimDisk::new(1)));
         let reader = log.reader();
         let index = reader.shared().key_index().expect("switched on");
         for run in &mut lock(&index.loaded.get().expect("a job loaded it").contents).runs {

@@ -15,6 +15,7 @@
 mod buffer;
 mod candidate;
 mod coverage;
+mod filter;
 #[cfg(test)]
 mod fixtures;
 mod id_lookup;
@@ -114,6 +115,8 @@ pub(crate) struct KeyIndexSizes {
     build_step_bytes: u64,
     /// One step merges this many entries: 262,144. That is more than all merges that one run causes.
     merge_step_entries: u64,
+    /// Larger runs get no filter: 524,288 entries. Runs shrink geometrically, so all filters of a log take about 2 MiB at most.
+    filtered_entries_max: u64,
 }
 
 /// Why the index could not be loaded or updated.
@@ -191,6 +194,7 @@ impl KeyIndexSizes {
             aborted_bytes_max: unit * 16_384,
             build_step_bytes: unit * 64,
             merge_step_entries: unit * 16,
+            filtered_entries_max: unit * 32,
         }
     }
 }

@@ -7,10 +7,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::{Buf, BufMut};
+use fastbloom::BloomFilter;
 use quire_protocol::frame::Chain;
 use quire_protocol::ids::Offset;
 
 use super::HashSeed;
+use super::filter::{RunFilter, empty_filter};
 use super::source::SourceSegments;
 use crate::disk::{Disk, DiskFile, OpenMode, create_fresh};
 use crate::jobs::shortage_of;
@@ -62,6 +64,7 @@ pub(crate) struct RunTrailer {
 #[derive(Debug)]
 pub(crate) struct Run {
     pub(crate) trailer: RunTrailer,
+    pub(super) filter: RunFilter,
     is_damaged: AtomicBool,
 }
 
@@ -164,7 +167,7 @@ impl RunTrailer {
         hasher.finalize()
     }
 
-    fn block_count(&self) -> u64 {
+    pub(super) fn block_count(&self) -> u64 {
         self.entry_count.div_ceil(BLOCK_ENTRIES)
     }
 
@@ -176,7 +179,7 @@ impl RunTrailer {
 
 impl Run {
     pub(super) fn new(trailer: RunTrailer) -> Arc<Run> {
-        Arc::new(Run { trailer, is_damaged: AtomicBool::new(false) })
+        Arc::new(Run { trailer, filter: RunFilter::default(), is_damaged: AtomicBool::new(false) })
     }
 
     /// Reads the trailer. Blocks are checked when they are read.
@@ -282,6 +285,18 @@ impl RunReader {
         }
         self.select_block(position / BLOCK_ENTRIES)?;
         Ok(Some(Entry::decode(&self.block_entries()[(position % BLOCK_ENTRIES) as usize])))
+    }
+
+    /// Reads the whole run, and returns a filter of its hashes.
+    pub(super) fn build_filter(&mut self) -> io::Result<BloomFilter> {
+        let mut filter = empty_filter(self.run.trailer.entry_count);
+        for number in 0..self.run.trailer.block_count() {
+            self.select_block(number)?;
+            for entry in self.block_entries() {
+                filter.insert_hash(Entry::decode(entry).hash);
+            }
+        }
+        Ok(filter)
     }
 
     /// The lowest of `offsets` that has an entry with this hash.

@@ -30,7 +30,7 @@ pub(crate) struct KeyIndexStep {
 pub(crate) enum StepKind {
     /// Extends the tail, writes it if it is full, and continues merges.
     Update,
-    /// Like `Update`, and frees the tail's memory.
+    /// Like `Update`, and frees the memory of the tail and of the runs' filters.
     Idle,
     /// Writes the tail, so that the next open reads little, and drops unfinished merges.
     Close,
@@ -99,6 +99,12 @@ impl RunningStep<'_> {
         let is_behind = self.update_tail()?;
         let is_merging = self.step.kind != StepKind::Close && self.continue_merges()?;
         let spans = self.current_spans();
+        if self.step.kind == StepKind::Idle {
+            for run in spans.iter().filter_map(|span| span.run.as_ref()) {
+                run.filter.release();
+            }
+        }
+
         let mut run_ends = spans.iter().filter(|span| span.run.is_some()).map(|span| span.offsets.end);
         Ok(Backlog {
             needs_update: is_behind || is_merging,

@@ -98,7 +98,7 @@ impl Log {
     }
 
     /// Schedules freeing the index's memory, once for each time that the log becomes idle.
-    pub(super) fn release_key_index_memory(&mut self) {
+    pub(crate) fn release_key_index_memory(&mut self) {
         let end = self.tail.next_offset;
         self.key_indexing.is_idle_step_due |= self.key_indexing.idle_at.replace(end) != Some(end);
     }
