@@ -6,12 +6,12 @@ use std::time::Duration;
 use quire_base::http::{self, Method, Url, header, read_bearer_token};
 use quire_base::tasks::blocking;
 use quire_base::tls::client_config;
+use quire_cluster::cluster::join::administrator;
+use quire_node::config::HostPort;
+use quire_node::tls::authority::{PublicKey, new_key};
 use serde_json::Value;
 
-use crate::cluster::join::administrator;
-use crate::config::HostPort;
 use crate::running::ClientCredentials;
-use crate::tls::authority::{PublicKey, new_key};
 
 /// A request fails after this time without progress.
 const WAIT_MAX: Duration = Duration::from_secs(10);

@@ -32,77 +32,10 @@
 #![warn(missing_docs)]
 
 #[doc(hidden)]
-pub mod catalog;
-#[doc(hidden)]
-pub mod config;
-#[doc(hidden)]
 pub mod kubernetes;
-#[doc(hidden)]
-pub mod recovery;
-#[doc(hidden)]
-pub mod traces;
 
-mod archive;
-mod audit;
-mod cluster;
-mod coordinator;
-mod descriptors;
-mod directory_mark;
-mod elections;
-mod findings;
-mod handlers;
-mod health_checks;
-mod identity;
-mod kafka_probe;
-mod key_layouts;
-mod listeners;
-mod metrics;
-mod mirror;
-mod net;
-mod oauth;
-mod peers;
-mod process;
-mod producer_ids;
-mod progress;
-mod raft;
-mod rebuild;
-mod replication;
-mod restore_point;
+mod http;
 mod running;
-mod share;
-mod shutdown;
-mod status;
-mod tls;
-mod transactions;
-mod usage;
-mod watchdog;
-
-/// Lets tests bound what is allocated.
-#[cfg(test)]
-#[global_allocator]
-static ALLOCATOR: cap::Cap<std::alloc::System> = cap::Cap::new(std::alloc::System, usize::MAX);
-
-/// The controller's checks that need no cluster. `quire apply` runs them before its first change.
-#[doc(hidden)]
-pub mod checks {
-    pub use quire_engine::controller::access::quotas::check_change as check_quota;
-    pub use quire_engine::controller::image::acls::{Acl, Role};
-    pub use quire_engine::controller::{
-        check_acl, check_acl_binding, check_outside_principal, check_topic_name, check_user_name,
-    };
-    pub use quire_engine::group_config::check_timing as check_group_timing;
-    pub use quire_engine::group_config::keys::find as find_group_setting;
-}
-
-/// The client of a mirror's source, which the command line shares.
-#[doc(hidden)]
-pub mod mirror_source {
-    pub use crate::config::external::load_mapping_rules;
-    pub use crate::mirror::settings::{CopiedSettings, copy_settings};
-    pub use crate::mirror::source::*;
-    pub use crate::tls::mapping_rules::MappingRules;
-    pub use crate::tls::subjects::{common_name_of, is_subject};
-}
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -112,38 +45,28 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use quire_engine::controller::Image;
 use quire_engine::controller::image::Acl;
+use quire_node::config::KafkaListen;
+use quire_node::net::sockets::Sockets;
+use quire_node::progress::StartProgress;
 use quire_protocol::BrokerId;
 use quire_storage::disk::{Disk, OsDisk};
 use tokio::sync::watch;
 
-use config::KafkaListen;
 use running::{Handover, Running};
 
-pub use cluster::ClusterError;
-pub use cluster::join::client::JoinError;
+pub use quire_cluster::cluster::ClusterError;
+pub use quire_cluster::cluster::join::client::JoinError;
 #[doc(inline)]
-pub use config::{Config, ConfigError, FirstStart, HostPort};
-pub use identity::DataDirectoryError;
-#[doc(hidden)]
-pub use kafka_probe::{KafkaProbe, KafkaView};
-#[doc(hidden)]
-pub use net::sockets::Sockets;
-#[doc(hidden)]
-pub use oauth::check_issuer;
-pub use peers::PeersOpenError;
-#[doc(hidden)]
-pub use progress::{StartPhase, StartProgress};
-#[doc(hidden)]
-pub use quire_transport::CongestionControl;
+pub use quire_node::config::{Config, ConfigError, FirstStart, HostPort};
+pub use quire_node::identity::DataDirectoryError;
+pub use quire_node::shutdown::ShutdownReport;
+pub use quire_node::tls::certificates::CertificatesError;
+pub use quire_node::tls::issuers::TlsError;
+pub use quire_node::tls::token::{Fingerprint, InvalidToken, JoinToken};
+pub use quire_peers::peers::PeersOpenError;
 #[doc(hidden)]
 pub use running::check_tls_files;
 pub use running::{ClientCredentials, StartError, TokenError};
-#[doc(hidden)]
-pub use shutdown::BUILT_IN_CONSOLE_NAME;
-pub use shutdown::ShutdownReport;
-pub use tls::certificates::CertificatesError;
-pub use tls::issuers::TlsError;
-pub use tls::token::{Fingerprint, InvalidToken, JoinToken};
 
 /// A running broker.
 ///
@@ -200,7 +123,7 @@ pub struct Builder {
     first_start: FirstStart,
     rack: String,
     leader_return: Option<Duration>,
-    sockets: net::sockets::Sockets,
+    sockets: Sockets,
 }
 
 impl Broker {

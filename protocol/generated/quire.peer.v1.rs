@@ -804,7 +804,7 @@ pub struct HelloRequest {
     pub features: u64,
     #[prost(string, tag = "4")]
     pub cluster_id: ::prost::alloc::string::String,
-    /// The lane the caller wants, as the number of Lane in broker/src/peers/lane.rs: 0 control, 1 data.
+    /// The lane the caller wants, as the number of Lane in broker/peers/src/peers/lane.rs: 0 control, 1 data.
     #[prost(uint32, tag = "5")]
     pub lane: u32,
     /// A broker refuses the releases before the previous one, in a request and in a response.

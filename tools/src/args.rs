@@ -4,13 +4,15 @@ use clap::error::ErrorKind;
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 use quire_admin::{
-    acl, apply, archive, cluster, group, kafka, mirror, profile, quota, topic, transaction, user,
+    acl, apply, archive, group, kafka, mirror, ping, profile, quota, topic, transaction, user,
 };
 use quire_bench as bench;
 use quire_command::choice::{ClusterChoice, GLOBAL_HEADING, TransportChoice};
 use quire_drill as drill;
+use quire_records::{consume, log, produce, replay};
+use quire_serve::{broker, cluster, demo, dev};
 
-use crate::{broker, completions, consume, demo, dev, help, log, ping, produce, replay};
+use crate::{completions, help};
 
 /// Quire: an event log whose acknowledgements are on disk.
 #[derive(Debug, Parser)]
@@ -44,13 +46,13 @@ pub enum Command {
     /// run a broker on this machine, everything made for you
     Dev(dev::DevArgs),
     /// open the cluster in a browser
-    Console(crate::console::ConsoleArgs),
+    Console(quire_serve::console::ConsoleArgs),
     /// write one record, or those of standard input or a file
     Produce(produce::ProduceArgs),
     /// read from any offset or time
     Consume(Box<consume::ConsumeArgs>),
     /// read the last record of one key, or its history
-    Get(crate::get::GetArgs),
+    Get(quire_records::get::GetArgs),
     /// play history again: as recorded, N times faster, or flat out
     Replay(Box<replay::ReplayArgs>),
     /// create, list, describe, alter, trim, delete, undelete, reassign, elect
@@ -75,7 +77,7 @@ pub enum Command {
     /// check that every broker responds
     Ping(ping::PingArgs),
     /// check that the broker on this machine is ready
-    Health(crate::health::HealthArgs),
+    Health(quire_serve::health::HealthArgs),
     /// who may log in
     #[command(subcommand)]
     User(user::UserCommand),
@@ -88,7 +90,7 @@ pub enum Command {
     /// set up topics, users, permissions, quotas and groups from a file
     Apply(apply::ApplyArgs),
     /// who did what: changes, logins and refusals
-    Audit(crate::audit::AuditArgs),
+    Audit(quire_records::audit::AuditArgs),
     /// client-config, check: connect Kafka's clients
     #[command(subcommand)]
     Kafka(kafka::KafkaCommand),
@@ -100,7 +102,7 @@ pub enum Command {
     Archive(archive::ArchiveCommand),
     /// run a step of the Helm chart
     #[command(subcommand, hide = true)]
-    Kubernetes(crate::kubernetes::KubernetesCommand),
+    Kubernetes(quire_serve::kubernetes::KubernetesCommand),
     /// measure throughput and latency
     #[command(subcommand)]
     Bench(bench::BenchCommand),
@@ -132,7 +134,7 @@ pub fn parse() -> Cli {
         let what = format!("'quire {name}' connects to no broker: leave out --broker");
         command().error(ErrorKind::ArgumentConflict, what).exit();
     }
-    if let Err(what) = quire_broker::CongestionControl::from_env() {
+    if let Err(what) = quire_transport::CongestionControl::from_env() {
         command().error(ErrorKind::InvalidValue, what).exit();
     }
     let mut cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());

@@ -1,54 +1,30 @@
 //! The `quire` command: one binary that is the broker, the client and the offline inspector.
 //!
-//! [`args`] defines the command line, and each subcommand has its own module. Results go to standard output,
-//! everything else to standard error ([`output`]). [`failure`] defines errors and exit codes.
+//! [`args`] defines the command line, and [`run`] calls each subcommand in its crate. Results go to standard output,
+//! everything else to standard error ([`output`]).
 #![forbid(unsafe_code)]
 
 pub mod args;
-mod bench_broker;
-pub mod embedded;
-pub mod flights;
-pub mod help;
-pub mod input_source;
-pub mod record_input;
-pub mod secret_file;
-mod systemd;
-
-pub mod audit;
-pub mod broker;
 pub mod completions;
-pub mod console;
-pub mod consume;
-pub mod demo;
-pub mod dev;
-pub mod get;
-pub mod health;
-pub mod kubernetes;
-pub mod log;
-pub mod man_pages;
-pub mod ping;
-pub mod produce;
-pub mod replay;
-
+pub mod help;
 mod logging;
-mod obstacles;
-mod ownership;
-mod stdout_buffer;
+pub mod man_pages;
 
-pub use quire_admin::{
-    acl, apply, archive, cluster, group, kafka, mirror, profile, quota, topic, transaction, user,
-};
 pub use quire_bench as bench;
-pub use quire_command::{
-    choice, failure, flags, input_kind, output, position, progress, random, record_format, schedule, signals,
-    time,
-};
+pub use quire_command::{output, random, time};
 pub use quire_drill as drill;
+pub use quire_serve::embedded;
+
+use quire_admin::{
+    acl, apply, archive, group, kafka, mirror, ping, profile, quota, topic, transaction, user,
+};
+use quire_command::choice::ClusterChoice;
+use quire_command::cluster_flags::set_cluster;
+use quire_command::failure::{Exit, Failure};
+use quire_records::{audit, consume, get, log, produce, replay};
+use quire_serve::{bench_broker, broker, cluster, console, demo, dev, health, kubernetes};
 
 use args::{Cli, Command};
-use choice::ClusterChoice;
-use failure::{Exit, Failure};
-use quire_command::cluster_flags::set_cluster;
 
 /// Runs the command and returns its exit code.
 pub fn run(cli: Cli) -> Exit {
@@ -107,9 +83,7 @@ async fn dispatch(choice: &ClusterChoice, command: Command) -> Result<Exit, Fail
         Command::Replay(args) => replay::run(choice, &args, args::command).await,
         Command::Drill(args) => drill::run(choice, &args).await,
         Command::ManPages(args) => man_pages::run(&args, args::command()),
-        Command::Bench(command) => {
-            bench::run(choice, &command, |args| Box::pin(bench_broker::serve(args))).await
-        }
+        Command::Bench(command) => bench::run(choice, &command, bench_broker::serve).await,
         Command::Completions(args) => completions::run(&args, args::command()),
         Command::Log(command) => log::run(&command),
     }

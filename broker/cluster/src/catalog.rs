@@ -6,12 +6,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quire_engine::controller::{Image, Record};
+use quire_node::identity::{BrokerIdentity, Membership};
 use quire_protocol::batch::{BatchHeader, Records};
 use quire_protocol::{BrokerId, Offset, PartitionIndex, TopicId, TopicPartition};
 use quire_storage::disk::Disk;
 use quire_storage::inspect::{InspectError, each_batch};
 
-use crate::identity::{BrokerIdentity, Membership};
 use crate::raft::offline::{self, OfflineError};
 
 /// The partition id of the metadata log.

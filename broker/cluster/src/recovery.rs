@@ -6,12 +6,12 @@ use std::sync::Arc;
 use quire_base::random::random;
 use quire_engine::controller::Image;
 use quire_engine::controller::brokers::recovery;
+use quire_node::directory_mark::DirectoryMark;
+use quire_node::identity::DataDirectoryError;
+use quire_node::identity::{BrokerIdentity, LockedDirectory, Membership};
 use quire_protocol::{BrokerId, Timestamp};
 use quire_storage::disk::Disk;
 
-use crate::directory_mark::DirectoryMark;
-use crate::identity::DataDirectoryError;
-use crate::identity::{BrokerIdentity, LockedDirectory, Membership};
 use crate::raft::Member;
 use crate::raft::offline::{self, OfflineNode};
 

@@ -16,14 +16,14 @@ use super::access::{self, Operation, Requester, Resource};
 use super::caller::Caller;
 use super::{bulk, topics};
 
-pub(crate) async fn add(caller: &Caller, acl: Acl) -> Result<()> {
+pub async fn add(caller: &Caller, acl: Acl) -> Result<()> {
     check_may_change(caller)?;
     topics::propose(caller, Request::AddAcl(acl.clone())).await?;
     tracing::info!(acl.principal, ?acl.operation, acl.prefix, by = caller.principal, "permission added");
     Ok(())
 }
 
-pub(crate) async fn remove(caller: &Caller, acl: Acl) -> Result<()> {
+pub async fn remove(caller: &Caller, acl: Acl) -> Result<()> {
     check_may_change(caller)?;
     topics::propose(caller, Request::RemoveAcl(acl.clone())).await?;
     tracing::info!(acl.principal, ?acl.operation, acl.prefix, by = caller.principal, "permission removed");
@@ -31,14 +31,14 @@ pub(crate) async fn remove(caller: &Caller, acl: Acl) -> Result<()> {
 }
 
 /// Stores entries. Up to [`limits::ACCESS_ITEMS_AT_ONCE`] take effect together.
-pub(crate) async fn add_bindings(caller: &Caller, add: BTreeSet<AclBinding>) -> Result<()> {
+pub async fn add_bindings(caller: &Caller, add: BTreeSet<AclBinding>) -> Result<()> {
     check_may_change(caller)?;
     add.iter().try_for_each(check_acl_binding)?;
     propose(caller, AclChange { add, ..AclChange::default() }).await.map(drop)
 }
 
 /// Removes stored entries, and leaves roles as they are. Fails if none of them exists.
-pub(crate) async fn remove_bindings(caller: &Caller, remove: BTreeSet<AclBinding>) -> Result<()> {
+pub async fn remove_bindings(caller: &Caller, remove: BTreeSet<AclBinding>) -> Result<()> {
     check_may_change(caller)?;
     if remove.is_empty() {
         return Ok(());
@@ -59,23 +59,23 @@ pub(super) async fn remove_excess_grants(caller: &Caller, user: &str) -> Result<
 }
 
 /// Removes entries whether they are stored or part of a role. Entries that do not exist are skipped.
-pub(crate) async fn delete_bindings(caller: &Caller, deleted: &[&AclBinding]) -> Result<()> {
+pub async fn delete_bindings(caller: &Caller, deleted: &[&AclBinding]) -> Result<()> {
     let change = list_to_change(caller)?.plan_deletion(&deleted.iter().copied().cloned().collect_set());
     propose(caller, change).await.map(drop)
 }
 
-pub(crate) fn list(caller: &Caller) -> Result<Arc<Acls>> {
+pub fn list(caller: &Caller) -> Result<Arc<Acls>> {
     access::authorize(caller, Operation::Describe, Resource::Cluster)?;
     Ok(Arc::clone(caller.image().acls()))
 }
 
 /// Returns the permissions to a caller that may change them.
-pub(crate) fn list_to_change(caller: &Caller) -> Result<Arc<Acls>> {
+pub fn list_to_change(caller: &Caller) -> Result<Arc<Acls>> {
     check_may_change(caller).map(|()| Arc::clone(caller.image().acls()))
 }
 
 /// Like [`list_to_change`], but includes the entries that other brokers have just added.
-pub(crate) async fn list_to_delete(caller: &Caller) -> Result<Arc<Acls>> {
+pub async fn list_to_delete(caller: &Caller) -> Result<Arc<Acls>> {
     check_may_change(caller)?;
     caller.context.cluster.catch_up_within(limits::PROPOSE_TIME_MAX).await?;
     list_to_change(caller)
@@ -83,7 +83,7 @@ pub(crate) async fn list_to_delete(caller: &Caller) -> Result<Arc<Acls>> {
 
 /// Returns whether a principal may perform an operation, and why. Every client may ask about itself.
 /// Without an address, the operation must be allowed from every host.
-pub(crate) fn check(
+pub fn check(
     caller: &Caller,
     principal: &str,
     host: Option<IpAddr>,
@@ -129,7 +129,7 @@ pub(crate) fn check(
 }
 
 /// Returns whether there is a name under which the caller may create a topic. It tries one name for each of the caller's grants.
-pub(crate) fn may_create_some_topic(caller: &Caller) -> bool {
+pub fn may_create_some_topic(caller: &Caller) -> bool {
     let image = caller.image();
     let acls = image.acls();
     let may_create = |name: &str| {
@@ -161,7 +161,7 @@ fn hosts_with_denials(acls: &Acls, principal: &str) -> BTreeSet<IpAddr> {
     entries.filter(|entry| entry.is_denial()).filter_map(|entry| address_in(&entry.host)).collect_set()
 }
 
-pub(crate) fn check_may_change(caller: &Caller) -> Result<()> {
+pub fn check_may_change(caller: &Caller) -> Result<()> {
     access::authorize(caller, Operation::Alter, Resource::Cluster)
 }
 

@@ -4,10 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quire_engine::controller::Image;
 use quire_engine::controller::image::Broker;
+use quire_node::findings::Finding;
+use quire_node::health_checks::Check;
 use quire_protocol::{BrokerId, CollectBTree, sentence};
-
-use crate::findings::Finding;
-use crate::health_checks::Check;
 
 /// Checks the brokers that are not fenced. A replacement may have taken the address of a fenced one.
 pub(super) fn findings(image: &Image) -> [Option<Finding>; 2] {

@@ -10,17 +10,15 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use metrics::Counter;
 use quire_base::threads;
+use quire_node::findings::Findings;
+use quire_node::identity::BrokerIdentity;
+use quire_node::traces::otlp::{Attribute, Span};
+use quire_node::traces::{ExportReporter, Exporter, TraceParent};
 use quire_protocol::batch::{BatchHeader, Header, Records};
 use quire_protocol::{Offset, limits};
+use quire_services::metrics::Metrics;
 use quire_shard::ProduceReply;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
-
-use super::export::{ExportReporter, Exporter};
-use super::otlp::{Attribute, Span};
-use super::parent::TraceParent;
-use crate::findings::Findings;
-use crate::identity::BrokerIdentity;
-use crate::metrics::Metrics;
 
 /// The limits for copies that wait to be read: total bytes, and count.
 const COPIED_BYTES_MAX: usize = 2 * limits::BATCH_BYTES_MAX;
@@ -30,14 +28,14 @@ const COPY_AGE_MAX: Duration = Duration::from_secs(2);
 /// A longer `tracestate` is left out.
 const TRACESTATE_BYTES_MAX: usize = 512;
 
-pub(crate) struct Tracer {
+pub struct Tracer {
     copies: mpsc::Sender<BatchCopy>,
     memory: Arc<Semaphore>,
     skipped: Counter,
 }
 
 /// The trace of one batch. Dropping it ends its spans.
-pub(crate) struct AppendTrace {
+pub struct AppendTrace {
     pending: Arc<PendingSpans>,
     span: Span,
     base_offset: Option<Offset>,
@@ -71,7 +69,7 @@ struct TracedRecords {
 
 impl Tracer {
     /// Returns `None` unless `OTEL_` variables name a collector. The exporter can end once the tracer drops.
-    pub(crate) fn start(
+    pub fn start(
         identity: &BrokerIdentity,
         metrics: &Metrics,
         findings: Findings,
@@ -129,7 +127,7 @@ impl Tracer {
 }
 
 impl AppendTrace {
-    pub(crate) fn on_reply(mut self, reply: &ProduceReply) {
+    pub fn on_reply(mut self, reply: &ProduceReply) {
         match reply {
             Ok(ack) => (self.base_offset, self.error) = (Some(ack.base_offset), None),
             Err(error) => {

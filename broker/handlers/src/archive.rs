@@ -6,32 +6,32 @@ use std::sync::Arc;
 use quire_engine::controller::{Image, Request, check_topic_name};
 use quire_host::metadata_log::ProposeError;
 use quire_protocol::{ErrorCode, PartitionIndex, TopicPartition};
+use quire_services::archive::CheckpointState;
+use quire_services::archive::status::{BrokerReports, PARTITIONS_AT_ONCE};
 use quire_shard::error::{RequestError, Result};
 
 use super::access::{self, Operation, Resource};
 use super::audit::PendingChange;
 use super::caller::Caller;
-use crate::archive::CheckpointState;
-use crate::archive::status::{BrokerReports, PARTITIONS_AT_ONCE};
 
 /// Some of the partitions with `remote.storage.enable`.
-pub(crate) struct ArchivePage {
-    pub(crate) image: Arc<Image>,
-    pub(crate) url: Option<String>,
-    pub(crate) partitions: Vec<TopicPartition>,
-    pub(crate) reports: BrokerReports,
+pub struct ArchivePage {
+    pub image: Arc<Image>,
+    pub url: Option<String>,
+    pub partitions: Vec<TopicPartition>,
+    pub reports: BrokerReports,
     /// The first partition of the next page.
-    pub(crate) next: Option<TopicPartition>,
+    pub next: Option<TopicPartition>,
 }
 
-pub(crate) async fn enable(caller: &Caller) -> Result<()> {
+pub async fn enable(caller: &Caller) -> Result<()> {
     access::authorize(caller, Operation::Alter, Resource::Cluster)?;
     let change = PendingChange::of_metadata(caller, &Request::EnableArchive);
     change.finish(caller.context.features.archive.enable().await)
 }
 
 /// Returns a page of the named topics, or of all that the caller may describe. Administrators see all, because they enable the archive.
-pub(crate) async fn describe(
+pub async fn describe(
     caller: &Caller,
     names: BTreeSet<String>,
     first: (&str, PartitionIndex),
@@ -76,7 +76,7 @@ pub(crate) async fn describe(
 }
 
 /// Takes a cut, or waits again for that of a ticket. The cluster takes the same cuts by itself, so this is not audited.
-pub(crate) async fn checkpoint(caller: &Caller, ticket: Vec<u8>) -> Result<CheckpointState> {
+pub async fn checkpoint(caller: &Caller, ticket: Vec<u8>) -> Result<CheckpointState> {
     access::authorize(caller, Operation::Alter, Resource::Cluster)?;
     caller.context.features.archive.checkpoint(ticket).await
 }

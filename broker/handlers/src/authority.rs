@@ -2,33 +2,34 @@
 
 use std::sync::Arc;
 
+use quire_node::tls::renewal::Step;
+use quire_peers::certificates::signing_failure;
 use quire_protocol::Timestamp;
+use quire_services::audit::Event;
 use quire_shard::error::RequestError;
 
 use super::access::{self, Operation, Resource};
 use super::audit::PendingChange;
 use super::caller::Caller;
 use super::login::PROPAGATION_TIME;
-use crate::audit::Event;
-use crate::tls::renewal::Step;
 
 /// The certificate authority and the state of its rotation.
-pub(crate) struct AuthorityStatus {
-    pub(crate) name: String,
-    pub(crate) expires_at: Timestamp,
+pub struct AuthorityStatus {
+    pub name: String,
+    pub expires_at: Timestamp,
     /// The name of the certificate authority that will replace the current one.
-    pub(crate) next_name: Option<String>,
+    pub next_name: Option<String>,
     /// Users that have no certificate from the next certificate authority yet.
-    pub(crate) users_behind: Vec<Arc<str>>,
+    pub users_behind: Vec<Arc<str>>,
     /// The certificates that clients must trust.
-    pub(crate) authority_pem: String,
+    pub authority_pem: String,
 }
 
-pub(crate) fn describe(caller: &Caller) -> Result<AuthorityStatus, RequestError> {
+pub fn describe(caller: &Caller) -> Result<AuthorityStatus, RequestError> {
     access::authorize(caller, Operation::Describe, Resource::Cluster)?;
     let image = caller.image();
     let certificates = &caller.context.features.certificates;
-    let authorities = certificates.authorities()?;
+    let authorities = certificates.authorities().map_err(signing_failure)?;
     let started_at =
         image.logins().rotation().filter(|rotation| !rotation.is_switched).map(|rotation| rotation.since);
     let behind = image.logins().users().filter(|user| {
@@ -45,7 +46,7 @@ pub(crate) fn describe(caller: &Caller) -> Result<AuthorityStatus, RequestError>
 
 /// Takes one step of a rotation. Then waits for one broker session timeout (at most ten seconds), so that
 /// every broker has applied the step or is fenced before the next step.
-pub(crate) async fn rotate(caller: &Caller, step: Step) -> Result<(), RequestError> {
+pub async fn rotate(caller: &Caller, step: Step) -> Result<(), RequestError> {
     access::authorize(caller, Operation::Alter, Resource::Cluster)?;
     let name = match step {
         Step::Begin => "begin",

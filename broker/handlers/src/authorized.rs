@@ -23,18 +23,18 @@ use super::access::{self, Operation, Resource};
 use super::audit::record_refusal;
 use super::caller::Caller;
 
-pub(crate) trait AuthorizedOperation: Copy {
+pub trait AuthorizedOperation: Copy {
     const OPERATION: Operation;
 }
 
 #[derive(Clone, Copy)]
-pub(crate) enum ToProduce {}
+pub enum ToProduce {}
 
 #[derive(Clone, Copy)]
-pub(crate) enum ToConsume {}
+pub enum ToConsume {}
 
 #[derive(Clone, Copy)]
-pub(crate) enum ToDescribe {}
+pub enum ToDescribe {}
 
 impl AuthorizedOperation for ToDescribe {
     const OPERATION: Operation = Operation::Describe;
@@ -49,7 +49,7 @@ impl AuthorizedOperation for ToConsume {
 }
 
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum TopicRef<'a> {
+pub enum TopicRef<'a> {
     Name(&'a str),
     Id(TopicId),
     /// An id in Kafka's protocol.
@@ -58,7 +58,7 @@ pub(crate) enum TopicRef<'a> {
 
 /// Why a caller gets no handle for a topic.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum TopicDenial {
+pub enum TopicDenial {
     UnknownId,
     NotAuthorized,
     UnknownName,
@@ -68,29 +68,29 @@ pub(crate) enum TopicDenial {
 
 /// A topic that the caller may use, for the duration of one request.
 #[derive(Clone, Copy)]
-pub(crate) struct AuthorizedTopic<'a, P> {
+pub struct AuthorizedTopic<'a, P> {
     caller: &'a Caller,
     id: TopicId,
-    pub(crate) is_offsets_topic: bool,
-    pub(crate) was_undeleted: bool,
+    pub is_offsets_topic: bool,
+    pub was_undeleted: bool,
     /// Whether the topic has [`LEADER_ACKS`].
-    pub(crate) has_leader_acks: bool,
+    pub has_leader_acks: bool,
     purpose: PhantomData<P>,
 }
 
 /// This broker's replica of a partition that the caller may use.
-pub(crate) struct AuthorizedPartition<'a, P> {
+pub struct AuthorizedPartition<'a, P> {
     pub(super) caller: &'a Caller,
     pub(super) handle: PartitionHandle,
     purpose: PhantomData<P>,
 }
 
-pub(crate) type WritablePartition<'a> = AuthorizedPartition<'a, ToProduce>;
-pub(crate) type ReadablePartition<'a> = AuthorizedPartition<'a, ToConsume>;
+pub type WritablePartition<'a> = AuthorizedPartition<'a, ToProduce>;
+pub type ReadablePartition<'a> = AuthorizedPartition<'a, ToConsume>;
 
 impl<'a, P: AuthorizedOperation> AuthorizedTopic<'a, P> {
     /// Checks the permission before the name, so that unauthorized callers cannot learn which topics exist.
-    pub(crate) fn authorize(caller: &'a Caller, topic: TopicRef<'_>) -> Result<Self, TopicDenial> {
+    pub fn authorize(caller: &'a Caller, topic: TopicRef<'_>) -> Result<Self, TopicDenial> {
         let image = caller.image();
         let (name, found) = match topic {
             TopicRef::Name(name) => (name, image.topic_named(name)),
@@ -122,11 +122,11 @@ impl<'a, P: AuthorizedOperation> AuthorizedTopic<'a, P> {
         })
     }
 
-    pub(crate) fn id(self) -> TopicId {
+    pub fn id(self) -> TopicId {
         self.id
     }
 
-    pub(crate) fn led_partition(self, partition: PartitionIndex) -> Result<AuthorizedPartition<'a, P>> {
+    pub fn led_partition(self, partition: PartitionIndex) -> Result<AuthorizedPartition<'a, P>> {
         let handle =
             self.caller.context.partitions.leader_replica(TopicPartition { topic: self.id, partition })?;
         // The shard applies an image some time after it is published. Until then it would reject the sequence numbers
@@ -143,7 +143,7 @@ impl<'a, P: AuthorizedOperation> AuthorizedTopic<'a, P> {
 
 impl<'a> AuthorizedTopic<'a, ToConsume> {
     /// Returns a partition that this broker leads or follows.
-    pub(crate) fn local_replica(self, partition: PartitionIndex) -> Result<ReadablePartition<'a>> {
+    pub fn local_replica(self, partition: PartitionIndex) -> Result<ReadablePartition<'a>> {
         let id = TopicPartition { topic: self.id, partition };
         Ok(AuthorizedPartition::new(self.caller, self.caller.context.partitions.find_replica(id)?))
     }
@@ -155,24 +155,24 @@ impl<'a, P> AuthorizedPartition<'a, P> {
         AuthorizedPartition { caller, handle, purpose: PhantomData }
     }
 
-    pub(crate) fn id(&self) -> TopicPartition {
+    pub fn id(&self) -> TopicPartition {
         self.handle.id()
     }
 
-    pub(crate) fn config(&self) -> Arc<TopicConfig> {
+    pub fn config(&self) -> Arc<TopicConfig> {
         self.handle.config()
     }
 
-    pub(crate) fn leader_epoch(&self) -> LeaderEpoch {
+    pub fn leader_epoch(&self) -> LeaderEpoch {
         self.handle.leader_epoch()
     }
 
-    pub(crate) fn log_start(&self) -> Offset {
+    pub fn log_start(&self) -> Offset {
         self.handle.log_start()
     }
 
     /// Returns the offset below which compaction may have removed tombstones.
-    pub(crate) fn tombstones_to(&self) -> Offset {
+    pub fn tombstones_to(&self) -> Offset {
         self.handle.reader().compaction_bounds().removed_to
     }
 
@@ -188,11 +188,11 @@ impl<'a, P> AuthorizedPartition<'a, P> {
     }
 
     /// Returns the first offset that can be read without the archive.
-    pub(crate) fn local_log_start(&self) -> Offset {
+    pub fn local_log_start(&self) -> Offset {
         self.handle.reader().log_start().max(self.log_start())
     }
 
-    pub(crate) fn last_archived_offset(&self) -> Option<Offset> {
+    pub fn last_archived_offset(&self) -> Option<Offset> {
         self.handle.archive_head().filter(|head| head.start < head.end).map(|head| Offset(head.end.0 - 1))
     }
 }

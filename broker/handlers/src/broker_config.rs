@@ -12,20 +12,20 @@ use super::{defaults, topics};
 
 /// Changes to the settings of one broker, or of all.
 #[derive(Debug, Default)]
-pub(crate) struct AlterBrokerConfig {
-    pub(crate) set_defaults: BTreeMap<String, String>,
-    pub(crate) unset_defaults: Vec<String>,
-    pub(crate) throttles: ChangeThrottles,
-    pub(crate) validate_only: bool,
+pub struct AlterBrokerConfig {
+    pub set_defaults: BTreeMap<String, String>,
+    pub unset_defaults: Vec<String>,
+    pub throttles: ChangeThrottles,
+    pub validate_only: bool,
 }
 
 /// Fails unless the caller may change the brokers' settings.
-pub(crate) fn check_may_alter(caller: &Caller) -> Result<()> {
+pub fn check_may_alter(caller: &Caller) -> Result<()> {
     access::authorize(caller, Operation::AlterConfigs, Resource::Cluster)
 }
 
 /// Validates all changes before it makes the first. Fails if the caller has no permission.
-pub(crate) async fn alter(caller: &Caller, alter: AlterBrokerConfig) -> Result<()> {
+pub async fn alter(caller: &Caller, alter: AlterBrokerConfig) -> Result<()> {
     check_may_alter(caller)?;
     let AlterBrokerConfig { set_defaults: set, unset_defaults: unset, throttles, validate_only } = alter;
     let context = &caller.context;

@@ -7,28 +7,28 @@ use quire_base::budget::Account;
 use quire_engine::controller::Image;
 use quire_engine::controller::image::acls::Requester;
 use quire_protocol::limits;
+use quire_services::audit::{Origin, Protocol};
 use tokio::sync::{Semaphore, watch};
 
 use super::consumer_group::MatchCache;
 use super::context::Context;
 use super::validation::Validator;
-use crate::audit::{Origin, Protocol};
 
 /// One client connection: its principal and its shares of the broker's resources.
-pub(crate) struct Caller {
-    pub(crate) context: Arc<Context>,
-    pub(crate) principal: String,
-    pub(crate) host: IpAddr,
+pub struct Caller {
+    pub context: Arc<Context>,
+    pub principal: String,
+    pub host: IpAddr,
     pub(super) protocol: Protocol,
-    pub(crate) validator: Validator,
+    pub validator: Validator,
     /// One permit for each disk read that the connection's consumers hold.
     pub(crate) cold_reads: Semaphore,
     /// The connection's accounts in the broker's budgets of the same names.
-    pub(crate) produce: Account,
-    pub(crate) cold_read: Account,
+    pub produce: Account,
+    pub cold_read: Account,
     pub(crate) time_lookups: Account,
     pub(crate) key_reads: Account,
-    pub(crate) request_threads: Account,
+    pub request_threads: Account,
     /// The account for blocks in the archive's cache.
     pub(crate) archive_blocks: Account,
     /// Bounds the total announced length of batches that are still arriving (bytes). Together they must fit
@@ -38,7 +38,7 @@ pub(crate) struct Caller {
 }
 
 impl Caller {
-    pub(crate) fn new(context: Arc<Context>, principal: String, host: IpAddr, protocol: Protocol) -> Caller {
+    pub fn new(context: Arc<Context>, principal: String, host: IpAddr, protocol: Protocol) -> Caller {
         Caller {
             validator: context.memory.validation.create_validator(&principal),
             produce: context.memory.produce.open_account(&principal),
@@ -62,7 +62,7 @@ impl Caller {
         Caller::new(self.context.clone(), self.principal.clone(), self.host, self.protocol)
     }
 
-    pub(crate) fn image(&self) -> Arc<Image> {
+    pub fn image(&self) -> Arc<Image> {
         self.context.image()
     }
 
@@ -72,12 +72,12 @@ impl Caller {
     }
 
     /// Identifies the caller in the audit log.
-    pub(crate) fn origin(&self) -> Origin {
+    pub fn origin(&self) -> Origin {
         Origin::unknown(self.host, self.protocol).with_principal(&self.principal)
     }
 
     /// Subscribes to later changes of permissions, quotas, users and revocations.
-    pub(crate) fn permission_changes(&self) -> watch::Receiver<Arc<Image>> {
+    pub fn permission_changes(&self) -> watch::Receiver<Arc<Image>> {
         let mut changes = self.context.features.logins.access.clone();
         changes.mark_unchanged();
         changes

@@ -9,6 +9,7 @@ use quire_engine::controller::image::{BrokerState, Partition, Topic};
 use quire_engine::controller::partitions::rebalance;
 use quire_engine::controller::{Reassign, Refusal, Request, Response};
 use quire_host::metadata_log::ProposeError;
+use quire_peers::usage::collect_disk_usage;
 use quire_protocol::{
     BrokerId, CollectBTree, ErrorCode, PartitionIndex, TopicPartition, command, is_internal_topic, limits,
     sentence,
@@ -18,16 +19,15 @@ use quire_shard::error::{RequestError, Result, unexpected_response};
 use super::access::{self, Operation, Resource};
 use super::caller::Caller;
 use super::{audit, topics};
-use crate::usage::collect_disk_usage;
 
 /// Fails unless the caller may administer the cluster. A request with many items is rejected as a whole with this.
-pub(crate) fn check_administrator(caller: &Caller) -> Result<()> {
+pub fn check_administrator(caller: &Caller) -> Result<()> {
     access::authorize(caller, Operation::Alter, Resource::Cluster)
 }
 
 /// Moves leaderships away from a broker. Returns how many partitions it still leads. A restart of the broker ends the drain,
 /// unless it `is_kept`.
-pub(crate) async fn drain(caller: &Caller, broker: BrokerId, is_kept: bool) -> Result<u32> {
+pub async fn drain(caller: &Caller, broker: BrokerId, is_kept: bool) -> Result<u32> {
     access::authorize(caller, Operation::Alter, Resource::Cluster)?;
     let metadata = &caller.context.metadata;
     let epoch = metadata.image().broker(broker).ok_or(Refusal::UnknownBroker { broker })?.epoch;
@@ -44,7 +44,7 @@ pub(crate) async fn drain(caller: &Caller, broker: BrokerId, is_kept: bool) -> R
 }
 
 /// Lets a drained broker lead again. A fenced one stays fenced, because only its heartbeats show it is alive.
-pub(crate) async fn undrain(caller: &Caller, broker: BrokerId) -> Result<()> {
+pub async fn undrain(caller: &Caller, broker: BrokerId) -> Result<()> {
     access::authorize(caller, Operation::Alter, Resource::Cluster)?;
     let metadata = &caller.context.metadata;
     let image = metadata.image();
@@ -60,7 +60,7 @@ pub(crate) async fn undrain(caller: &Caller, broker: BrokerId) -> Result<()> {
 }
 
 /// Removes a broker from the cluster. Fails if it still holds replicas.
-pub(crate) async fn remove_broker(caller: &Caller, broker: BrokerId) -> Result<()> {
+pub async fn remove_broker(caller: &Caller, broker: BrokerId) -> Result<()> {
     access::authorize(caller, Operation::Alter, Resource::Cluster)?;
     if broker == caller.context.identity.broker {
         let message = format!("broker {broker} answers this request; ask another one to remove it");
@@ -81,7 +81,7 @@ pub(crate) async fn remove_broker(caller: &Caller, broker: BrokerId) -> Result<(
 }
 
 /// Returns a plan that empties the brokers in `without`. Fails if the others cannot take their replicas.
-pub(crate) async fn plan_rebalance(caller: &Caller, without: BTreeSet<BrokerId>) -> Result<rebalance::Plan> {
+pub async fn plan_rebalance(caller: &Caller, without: BTreeSet<BrokerId>) -> Result<rebalance::Plan> {
     // A plan names topics that Describe on the cluster does not show.
     access::authorize(caller, Operation::Alter, Resource::Cluster)?;
     let image = caller.image();
@@ -104,7 +104,7 @@ pub(crate) async fn plan_rebalance(caller: &Caller, without: BTreeSet<BrokerId>)
 }
 
 /// As [`plan_rebalance`], and keeps new replicas away from exactly the brokers in `without`.
-pub(crate) async fn begin_rebalance(caller: &Caller, without: BTreeSet<BrokerId>) -> Result<rebalance::Plan> {
+pub async fn begin_rebalance(caller: &Caller, without: BTreeSet<BrokerId>) -> Result<rebalance::Plan> {
     let plan = plan_rebalance(caller, without.clone()).await?;
     if caller.image().marks().emptied == without {
         return Ok(plan);
@@ -129,7 +129,7 @@ fn too_few_brokers_error(topics: &[Arc<str>], serving: usize) -> RequestError {
 }
 
 /// Reassigns a partition to other replicas; `None` cancels the reassignment.
-pub(crate) async fn reassign(
+pub async fn reassign(
     caller: &Caller,
     topic: &str,
     partition: PartitionIndex,

@@ -93,7 +93,7 @@ impl MatchState {
 
 /// Why a heartbeat failed.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum HeartbeatError {
+pub enum HeartbeatError {
     #[error("{}", .0.message)]
     GroupDenied(RequestError),
     #[error("{}", .0.message)]
@@ -120,7 +120,7 @@ impl From<HeartbeatError> for RequestError {
 }
 
 /// Handles a heartbeat, whose `pattern` has no matches yet. Returns `None` if the member left.
-pub(crate) async fn heartbeat(
+pub async fn heartbeat(
     caller: &Caller,
     mut heartbeat: Heartbeat,
 ) -> Result<Option<HeartbeatResponse>, HeartbeatError> {
@@ -160,7 +160,7 @@ pub(crate) async fn heartbeat(
 
 /// Returns the topics of a classic member's subscription that it may not consume. They matter if the coordinator assigns, which
 /// refuses a subscription with more topics than are checked here.
-pub(crate) fn denied_topics(caller: &Caller, join: &JoinGroup) -> BTreeSet<Arc<str>> {
+pub fn denied_topics(caller: &Caller, join: &JoinGroup) -> BTreeSet<Arc<str>> {
     let image = caller.image();
     let topics = join.protocols.first().and_then(|first| decode_topics(&first.metadata)).unwrap_or_default();
     let topics = topics.into_iter().take(limits::GROUP_CONSUMER_TOPICS_MAX);
@@ -172,10 +172,7 @@ pub(crate) fn denied_topics(caller: &Caller, join: &JoinGroup) -> BTreeSet<Arc<s
 }
 
 /// Returns the matching topics that the caller may consume. Matches on a blocking thread, because a complex pattern takes milliseconds.
-pub(crate) async fn match_pattern(
-    caller: &Caller,
-    source: &Arc<str>,
-) -> Result<PatternMatches, HeartbeatError> {
+pub async fn match_pattern(caller: &Caller, source: &Arc<str>) -> Result<PatternMatches, HeartbeatError> {
     let image = caller.image();
     if let Some(state) =
         caller.matches.get(&image, source).filter(|state| state.tried == *image.topic_names())

@@ -7,26 +7,26 @@ use quire_host::metadata_log::ProposeError;
 use quire_protocol::{
     ErrorCode, PartitionIndex, TopicPartition, command, group_name, limits, retry, sentence,
 };
+use quire_services::share::letter_batch::FailedRecord;
 use quire_shard::error::{RequestError, Result};
 
 use super::access::{self, GroupAction, Operation, Resource};
 use super::caller::Caller;
 use super::share::{creation, letter_topic};
 use super::{describe, topics};
-use crate::share::letter_batch::FailedRecord;
 
 /// Records of one partition that a worker pool has given up.
-pub(crate) struct PoolFailures {
-    pub(crate) group: String,
+pub struct PoolFailures {
+    pub group: String,
     /// The dead-letter topic that the program states.
-    pub(crate) letter_topic: Option<String>,
-    pub(crate) topic: String,
-    pub(crate) partition: PartitionIndex,
-    pub(crate) records: Vec<FailedRecord>,
+    pub letter_topic: Option<String>,
+    pub topic: String,
+    pub partition: PartitionIndex,
+    pub records: Vec<FailedRecord>,
 }
 
 /// Stores the letters of the first records. Returns the dead-letter topic, and the number of letters that are committed.
-pub(crate) async fn write(caller: &Caller, failures: PoolFailures) -> Result<(Arc<str>, usize)> {
+pub async fn write(caller: &Caller, failures: PoolFailures) -> Result<(Arc<str>, usize)> {
     let (group, topic) = (failures.group.clone(), failures.topic.clone());
     group_name::check(&group).map_err(|why| RequestError::invalid(why.to_string()))?;
     access::check_group(caller, GroupAction::Join, &group)?;
@@ -61,7 +61,7 @@ async fn set_up_and_write(caller: &Caller, failures: PoolFailures) -> Result<(Ar
 }
 
 /// Returns the group's retry topic, if it exists and the caller may consume it.
-pub(crate) fn readable_retry_topic(caller: &Caller, group: &str) -> Option<Arc<str>> {
+pub fn readable_retry_topic(caller: &Caller, group: &str) -> Option<Arc<str>> {
     let image = caller.image();
     let name = &image.retry_topic(group)?.name;
     access::is_allowed(&image, caller.requester(), Operation::Read, Resource::Topic(name))
@@ -69,7 +69,7 @@ pub(crate) fn readable_retry_topic(caller: &Caller, group: &str) -> Option<Arc<s
 }
 
 /// Creates the group's retry topic if it is missing, and adds these origins.
-pub(crate) async fn prepare_retries(
+pub async fn prepare_retries(
     caller: &Caller,
     group: String,
     origins: Vec<String>,

@@ -12,7 +12,7 @@ use super::audit;
 use super::caller::Caller;
 
 /// Returns the partition count, replica count and settings that a new topic gets.
-pub(crate) fn topic_defaults(image: &Image) -> BTreeMap<String, String> {
+pub fn topic_defaults(image: &Image) -> BTreeMap<String, String> {
     let defaults = image.topic_defaults();
     let replicas = defaults.replicas(image.remaining_brokers());
     let config = TopicConfig::with_overrides(&defaults.of_new_topic(replicas)).unwrap_or_default();
@@ -29,7 +29,7 @@ pub(crate) fn topic_defaults(image: &Image) -> BTreeMap<String, String> {
 }
 
 /// Fails if the caller has no permission, or the controller refuses.
-pub(crate) async fn alter_topic_defaults(
+pub async fn alter_topic_defaults(
     caller: &Caller,
     set: BTreeMap<String, String>,
     unset: Vec<String>,

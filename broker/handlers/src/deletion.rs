@@ -12,10 +12,13 @@ use quire_engine::controller::topics::soft_deletion::DeletionRequest;
 use quire_engine::controller::topics::undeletion::{SetAside, Undelete};
 use quire_engine::controller::{Image, Record, Refusal, Request, Response};
 use quire_host::metadata_log::ProposeError;
+use quire_node::findings::list_first;
+use quire_peers::usage::topic_logs::TopicLogs;
 use quire_protocol::{
     BrokerId, CollectBTree, ErrorCode, SET_ASIDE_INFIX, Timestamp, TopicId, command, is_internal_topic,
     limits, sentence,
 };
+use quire_services::audit::Event;
 use quire_shard::error::{RequestError, Result, unexpected_response};
 use tokio::time::timeout;
 
@@ -25,9 +28,6 @@ use super::caller::Caller;
 use super::context::Context;
 use super::internal_topics::{self, TopicChange};
 use super::{describe, topics};
-use crate::audit::Event;
-use crate::findings::list_first;
-use crate::usage::topic_logs::TopicLogs;
 
 /// How long a request waits for the bucket, or for replicas to move. It is below the request timeout of clients.
 const WAIT_MAX: Duration = Duration::from_secs(8);
@@ -37,35 +37,35 @@ const PREVIEW_NAMES_MAX: usize = 1000;
 
 /// The copies that a purge leaves.
 #[derive(Default)]
-pub(crate) struct PurgeRemains {
+pub struct PurgeRemains {
     /// The brokers that have replicas and are down.
-    pub(crate) absent_brokers: BTreeSet<BrokerId>,
+    pub absent_brokers: BTreeSet<BrokerId>,
     /// The other clusters whose folders have objects of the topics; `None` if that is unknown.
-    pub(crate) archive_clusters: Option<Vec<String>>,
+    pub archive_clusters: Option<Vec<String>>,
     /// The user and the address of each cluster that has copied the topics, by its id.
-    pub(crate) standbys: BTreeMap<String, String>,
+    pub standbys: BTreeMap<String, String>,
     /// The dead-letter and retry topics that were erased too.
-    pub(crate) letter_topics: Vec<String>,
+    pub letter_topics: Vec<String>,
 }
 
 /// The dead-letter and retry topics that some purges concern.
 #[derive(Default)]
-pub(crate) struct PurgePreview {
+pub struct PurgePreview {
     /// Those that would be erased too.
-    pub(crate) erased: BTreeSet<String>,
+    pub erased: BTreeSet<String>,
     /// Those for which a purge would be refused.
-    pub(crate) mixed: BTreeSet<String>,
+    pub mixed: BTreeSet<String>,
 }
 
 /// Deletes a topic. Its records are unreadable when this returns; its files are removed later.
-pub(crate) async fn delete(caller: &Caller, name: &str) -> Result<()> {
+pub async fn delete(caller: &Caller, name: &str) -> Result<()> {
     authorize_deletion(caller, name)?;
     let request = plan_deletion(caller, name, None).await;
     propose_deletion(caller, name, request).await
 }
 
 /// Deletes this topic, and no other that has taken its name meanwhile.
-pub(crate) async fn delete_by_id(caller: &Caller, topic: &Topic) -> Result<()> {
+pub async fn delete_by_id(caller: &Caller, topic: &Topic) -> Result<()> {
     authorize_deletion(caller, &topic.name)?;
     let request = plan_deletion(caller, &topic.name, Some(topic.id)).await;
 
@@ -91,7 +91,7 @@ pub(super) async fn ensure_deleted(caller: &Caller, topic: &Topic) -> Result<()>
 
 /// Erases every topic that has or had this name, from the disks and the bucket, with its dead letters and retries. A deleted topic's id
 /// selects only that one.
-pub(crate) async fn purge(caller: &Caller, name: &str) -> Result<PurgeRemains> {
+pub async fn purge(caller: &Caller, name: &str) -> Result<PurgeRemains> {
     let image = caller.image();
     let by_id = find_deleted_by_id(&image, name);
     if let Some(topic) = by_id {
@@ -142,7 +142,7 @@ pub(crate) async fn purge(caller: &Caller, name: &str) -> Result<PurgeRemains> {
 }
 
 /// Finds the dead letters and retries that [`purge`] would meet for these names, one after the other.
-pub(crate) async fn preview_purge(caller: &Caller, names: &[String]) -> Result<PurgePreview> {
+pub async fn preview_purge(caller: &Caller, names: &[String]) -> Result<PurgePreview> {
     if names.len() > PREVIEW_NAMES_MAX {
         let why = format!("the dead letters of at most {PREVIEW_NAMES_MAX} topics can be checked at once");
         return Err(RequestError::new(ErrorCode::NotPossible, why));
@@ -208,7 +208,7 @@ fn refuse_mixed_copies(name: &str, mixed: &[&Arc<Topic>]) -> Result<()> {
 }
 
 /// Makes a soft-deleted topic available under `name`.
-pub(crate) async fn undelete(
+pub async fn undelete(
     caller: &Caller,
     id: TopicId,
     name: String,
@@ -271,7 +271,7 @@ fn check_denials_can_follow(caller: &Caller, image: &Image, from: &str, to: &str
 }
 
 /// Returns the soft-deleted topics that the caller may describe, the oldest deletion first.
-pub(crate) async fn list(caller: &Caller) -> Vec<(Arc<Topic>, SoftDeletion)> {
+pub async fn list(caller: &Caller) -> Vec<(Arc<Topic>, SoftDeletion)> {
     let image = caller.image();
     let mut deleted = image.soft_deleted_by_age();
     deleted.retain(|(topic, _)| describe::is_visible(caller, &image, topic));

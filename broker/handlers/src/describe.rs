@@ -17,44 +17,41 @@ use super::context::Context;
 const SUGGESTED_NAMES_MAX: usize = 16;
 
 /// Why a topic is not described.
-pub(crate) struct TopicLookupError {
-    pub(crate) error: RequestError,
+pub struct TopicLookupError {
+    pub error: RequestError,
     /// A topic with a similar name.
-    pub(crate) suggestion: Option<Arc<str>>,
+    pub suggestion: Option<Arc<str>>,
 }
 
 /// The state of a replica on this broker, leader or follower.
 #[derive(Debug, Default)]
-pub(crate) struct LogState {
-    pub(crate) log_start: Offset,
-    pub(crate) high_watermark: Offset,
-    pub(crate) log_end: Offset,
-    pub(crate) size_bytes: u64,
+pub struct LogState {
+    pub log_start: Offset,
+    pub high_watermark: Offset,
+    pub log_end: Offset,
+    pub size_bytes: u64,
     /// Why the replica is unavailable.
-    pub(crate) error: Option<RequestError>,
+    pub error: Option<RequestError>,
 }
 
 /// Returns the topics that the caller may describe, sorted by name.
-pub(crate) fn list_topics(caller: &Caller) -> Vec<Arc<Topic>> {
+pub fn list_topics(caller: &Caller) -> Vec<Arc<Topic>> {
     visible_topics(caller, &caller.image()).cloned().collect()
 }
 
 /// Returns the topics that the caller may describe, in the image's order.
-pub(crate) fn visible_topics<'a>(
-    caller: &'a Caller,
-    image: &'a Image,
-) -> impl Iterator<Item = &'a Arc<Topic>> {
+pub fn visible_topics<'a>(caller: &'a Caller, image: &'a Image) -> impl Iterator<Item = &'a Arc<Topic>> {
     image.topics().filter(|topic| is_visible(caller, image, topic))
 }
 
 /// Whether a list for the caller includes this topic.
-pub(crate) fn is_visible(caller: &Caller, image: &Image, topic: &Topic) -> bool {
+pub fn is_visible(caller: &Caller, image: &Image, topic: &Topic) -> bool {
     access::may_describe(image, caller.requester(), &topic.name)
 }
 
 /// Returns the topics for a request that needs `operation` on the cluster in Kafka. That permission also shows the topics on which
 /// the caller has neither a permission nor a denial. Fails if the operation is denied.
-pub(crate) fn cluster_topics<'a>(
+pub fn cluster_topics<'a>(
     caller: &'a Caller,
     image: &'a Image,
     operation: Operation,
@@ -64,7 +61,7 @@ pub(crate) fn cluster_topics<'a>(
 }
 
 /// Returns the test of whether [`cluster_topics`] includes a topic.
-pub(crate) fn cluster_topic_filter(
+pub fn cluster_topic_filter(
     caller: &Caller,
     image: &Image,
     operation: Operation,
@@ -82,7 +79,7 @@ pub(crate) fn cluster_topic_filter(
 }
 
 /// Returns the topic with this name, if it exists. Fails if the caller may not describe the name.
-pub(crate) fn topic_by_name<'a>(
+pub fn topic_by_name<'a>(
     caller: &Caller,
     image: &'a Image,
     name: &str,
@@ -92,17 +89,17 @@ pub(crate) fn topic_by_name<'a>(
 }
 
 /// Authorizes a request for data that the metadata image holds. A refusal is recorded in the audit log.
-pub(crate) fn admits(caller: &Caller, image: &Image, operation: Operation, resource: Resource) -> bool {
+pub fn admits(caller: &Caller, image: &Image, operation: Operation, resource: Resource) -> bool {
     access::authorize_in(caller, image, operation, resource).is_ok()
 }
 
 /// Whether the caller could perform an operation. This refuses no request, so nothing is recorded.
-pub(crate) fn is_permitted(caller: &Caller, image: &Image, operation: Operation, resource: Resource) -> bool {
+pub fn is_permitted(caller: &Caller, image: &Image, operation: Operation, resource: Resource) -> bool {
     access::is_allowed(image, caller.requester(), operation, resource)
 }
 
 /// Finds each topic; an unknown one does not fail the others. Fails if their partitions exceed one response.
-pub(crate) fn find_topics(
+pub fn find_topics(
     caller: &Caller,
     names: &[String],
 ) -> Result<Vec<Result<Arc<Topic>, TopicLookupError>>, RequestError> {
@@ -132,23 +129,21 @@ pub(crate) fn find_topics(
 }
 
 /// Describes the idempotent producers of this broker's replica, leader or follower.
-pub(crate) async fn producers(
-    partition: &ReadablePartition<'_>,
-) -> Result<Vec<ProducerDescription>, RequestError> {
+pub async fn producers(partition: &ReadablePartition<'_>) -> Result<Vec<ProducerDescription>, RequestError> {
     partition.handle.producers(None).await
 }
 
 /// Whether a partition that this broker should lead is not available yet.
-pub(crate) fn is_unavailable(context: &Context, id: TopicPartition) -> bool {
+pub fn is_unavailable(context: &Context, id: TopicPartition) -> bool {
     context.partitions.leader_replica(id).is_err_and(|error| error.code == ErrorCode::Unavailable)
 }
 
 /// Returns the size of this broker's replica (bytes), if it is open.
-pub(crate) fn replica_size(context: &Context, id: TopicPartition) -> Option<u64> {
+pub fn replica_size(context: &Context, id: TopicPartition) -> Option<u64> {
     Some(context.partitions.find_replica(id).ok()?.reader().size_bytes())
 }
 
-pub(crate) fn log_state(context: &Context, id: TopicPartition) -> LogState {
+pub fn log_state(context: &Context, id: TopicPartition) -> LogState {
     let partition = match context.partitions.find_replica(id) {
         Ok(partition) => partition,
         Err(error) => return LogState { error: Some(error), ..LogState::default() },

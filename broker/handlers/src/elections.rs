@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use quire_engine::controller::{Refusal, Request, Response};
 use quire_protocol::{BrokerId, ErrorCode, PartitionIndex, TopicPartition};
+use quire_services::elections::{ReplicaSurvey, Survey, survey_replicas};
 use quire_shard::error::{RequestError, unexpected_response};
 use tokio::time::{Instant, sleep};
 
@@ -11,7 +12,6 @@ use super::access::{self, Operation, Resource};
 use super::caller::Caller;
 use super::cluster::{check_administrator, find_topic};
 use super::{audit, topics};
-use crate::elections::{ReplicaSurvey, Survey, survey_replicas};
 
 /// How long an election waits for the scans of the replicas' logs. A client need not request a plan first,
 /// so the scans may start only with the election.
@@ -20,7 +20,7 @@ const SURVEY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The partitions to which an unclean election applies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum UncleanScope {
+pub enum UncleanScope {
     /// Only those without a leader.
     Leaderless,
     /// Also those whose leader waits for a witness, is the only replica, or has holes that no replica can fill.
@@ -28,7 +28,7 @@ pub(crate) enum UncleanScope {
 }
 
 /// Elects the preferred leaders of one topic or of all. Returns how many were elected.
-pub(crate) async fn elect_preferred(caller: &Caller, topic: Option<&str>) -> Result<u32, RequestError> {
+pub async fn elect_preferred(caller: &Caller, topic: Option<&str>) -> Result<u32, RequestError> {
     access::authorize(caller, Operation::Alter, Resource::Cluster)?;
     let topic = topic.map(|name| find_topic(caller, name)).transpose()?;
     let partitions = topic.iter().flat_map(|topic| topic.partitions.iter().map(|it| (topic.id, it.index)));
@@ -40,7 +40,7 @@ pub(crate) async fn elect_preferred(caller: &Caller, topic: Option<&str>) -> Res
 }
 
 /// Elects the preferred leaders of these partitions, where they are in sync and may lead.
-pub(crate) async fn elect_preferred_of(
+pub async fn elect_preferred_of(
     caller: &Caller,
     partitions: Vec<TopicPartition>,
 ) -> Result<(), RequestError> {
@@ -56,7 +56,7 @@ pub(crate) async fn elect_preferred_of(
 /// if log contents do not decide that, because the partition's leader only waits for another replica (a witness) to confirm its log.
 ///
 /// Fails if the partition needs no election, or no replica can lead.
-pub(crate) async fn plan_unclean(
+pub async fn plan_unclean(
     caller: &Caller,
     topic: &str,
     partition: PartitionIndex,
@@ -106,7 +106,7 @@ pub(crate) async fn plan_unclean(
 
 /// Elects the replica that holds the most intact records, unless that differs from `expected`. Fails like
 /// [`plan_unclean`], and while the logs are still being scanned.
-pub(crate) async fn elect_unclean(
+pub async fn elect_unclean(
     caller: &Caller,
     topic: &str,
     partition: PartitionIndex,

@@ -2,46 +2,47 @@
 
 use std::sync::Arc;
 
+use quire_cluster::cluster::join::admit::JoinServer;
+use quire_cluster::status::BrokerStatus;
+use quire_peers::certificates::Certificates;
+use quire_peers::coordinator::Coordinators;
+use quire_peers::producer_ids::ProducerIds;
+use quire_services::archive::Archive;
+use quire_services::audit::AuditLog;
+use quire_services::key_layouts::KeyLayouts;
+use quire_services::mirror::admin::MirrorAdmin;
+use quire_services::restore_point::RestorePoints;
+use quire_services::share::Shares;
+use quire_services::transactions::Transactions;
+
 use super::group_gaps::GroupGaps;
 use super::group_lag::LagMeter;
 use super::id_races::IdRaces;
 use super::kept_positions::KeptPositions;
 use super::login::LoginState;
 use super::throttle::QuotaUsage;
-use crate::archive::Archive;
-use crate::audit::AuditLog;
-use crate::cluster::join::admit::JoinServer;
-use crate::coordinator::Coordinators;
-use crate::key_layouts::KeyLayouts;
-use crate::mirror::admin::MirrorAdmin;
-use crate::producer_ids::ProducerIds;
-use crate::restore_point::RestorePoints;
-use crate::share::Shares;
-use crate::status::BrokerStatus;
-use crate::tls::live::Certificates;
-use crate::traces::Tracer;
-use crate::transactions::Transactions;
+use crate::append_traces::Tracer;
 
-pub(crate) struct Features {
-    pub(crate) archive: Arc<Archive>,
+pub struct Features {
+    pub archive: Arc<Archive>,
     /// `None` while auditing is off.
-    pub(crate) audit: Option<AuditLog>,
-    pub(crate) certificates: Arc<Certificates>,
-    pub(crate) coordinators: Coordinators,
-    pub(crate) gaps: Arc<GroupGaps>,
-    pub(crate) id_races: IdRaces,
-    pub(crate) joins: Arc<JoinServer>,
-    pub(crate) kept_positions: KeptPositions,
-    pub(crate) key_layouts: Arc<KeyLayouts>,
-    pub(crate) lag: LagMeter,
-    pub(crate) logins: LoginState,
-    pub(crate) restore_points: Arc<RestorePoints>,
-    pub(crate) mirrors: Arc<MirrorAdmin>,
-    pub(crate) producer_ids: Arc<ProducerIds>,
-    pub(crate) quotas: QuotaUsage,
-    pub(crate) shares: Arc<Shares>,
-    pub(crate) status: BrokerStatus,
+    pub audit: Option<AuditLog>,
+    pub certificates: Arc<Certificates>,
+    pub coordinators: Coordinators,
+    pub gaps: Arc<GroupGaps>,
+    pub id_races: IdRaces,
+    pub joins: Arc<JoinServer>,
+    pub kept_positions: KeptPositions,
+    pub key_layouts: Arc<KeyLayouts>,
+    pub lag: LagMeter,
+    pub logins: LoginState,
+    pub restore_points: Arc<RestorePoints>,
+    pub mirrors: Arc<MirrorAdmin>,
+    pub producer_ids: Arc<ProducerIds>,
+    pub quotas: QuotaUsage,
+    pub shares: Arc<Shares>,
+    pub status: BrokerStatus,
     /// `None` while tracing is off.
-    pub(crate) tracer: Option<Tracer>,
-    pub(crate) transactions: Arc<Transactions>,
+    pub tracer: Option<Tracer>,
+    pub transactions: Arc<Transactions>,
 }

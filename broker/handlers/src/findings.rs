@@ -5,8 +5,11 @@ use std::time::Instant;
 
 use quire_engine::controller::image::events::Event;
 use quire_engine::controller::{Image, Request};
+use quire_node::findings::{Finding, PARTITION_LIST_START, list_first, list_partitions};
+use quire_node::health_checks::Check;
 use quire_protocol::sync::lock;
 use quire_protocol::{BrokerId, command, is_internal_topic, sentence};
+use quire_services::transactions::hanging;
 use quire_shard::error::Result;
 
 use super::access::{self, Operation, Resource};
@@ -14,14 +17,11 @@ use super::audit;
 use super::caller::Caller;
 use super::context::Context;
 use super::share::unchecked_copies;
-use crate::findings::{Finding, PARTITION_LIST_START, list_first, list_partitions};
-use crate::health_checks::Check;
-use crate::transactions::hanging;
 
 const REPLICAS_ADVISED: usize = 3;
 
 /// Returns the conditions. Their texts name only the topics, and the groups in them, that are `visible`.
-pub(crate) fn conditions(
+pub fn conditions(
     context: &Context,
     image: &Image,
     is_visible: impl Fn(&str, Option<&str>) -> bool,
@@ -45,7 +45,7 @@ pub(crate) fn conditions(
 }
 
 /// Returns the events. Those that are not stored yet have the number 0.
-pub(crate) fn events(
+pub fn events(
     context: &Context,
     image: &Image,
     is_visible: impl Fn(&str, Option<&str>) -> bool,
@@ -76,7 +76,7 @@ pub(crate) fn events(
 }
 
 /// Removes stored events.
-pub(crate) async fn dismiss(caller: &Caller, numbers: BTreeSet<u64>) -> Result<()> {
+pub async fn dismiss(caller: &Caller, numbers: BTreeSet<u64>) -> Result<()> {
     access::authorize(caller, Operation::Alter, Resource::Cluster)?;
     audit::propose(caller, Request::DismissEvents(numbers)).await?;
     Ok(())

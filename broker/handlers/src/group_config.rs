@@ -11,13 +11,13 @@ use super::caller::Caller;
 use super::topics;
 
 /// Returns every setting of a group, which need not exist.
-pub(crate) fn describe(caller: &Caller, group: &str) -> Result<Vec<DescribedSetting>> {
+pub fn describe(caller: &Caller, group: &str) -> Result<Vec<DescribedSetting>> {
     authorize(caller, Operation::DescribeConfigs, group)?;
     Ok(group_config::describe(caller.image().group_overrides(group)))
 }
 
 /// Returns the groups that have overrides, and whose settings the caller may read. As in Kafka, a grant on the cluster lists all.
-pub(crate) fn list(caller: &Caller) -> Vec<String> {
+pub fn list(caller: &Caller) -> Vec<String> {
     let image = caller.image();
     let check =
         |resource: Resource| image.acls().authorize(caller.requester(), Operation::DescribeConfigs, resource);
@@ -30,7 +30,7 @@ pub(crate) fn list(caller: &Caller) -> Vec<String> {
 }
 
 /// Makes all changes, or none.
-pub(crate) async fn change(caller: &Caller, mut change: ChangeGroupConfig) -> Result<()> {
+pub async fn change(caller: &Caller, mut change: ChangeGroupConfig) -> Result<()> {
     // A request with too many or too long settings fails here, because it may not fit a message to the controller.
     let is_invalid = change
         .set
@@ -48,7 +48,7 @@ pub(crate) async fn change(caller: &Caller, mut change: ChangeGroupConfig) -> Re
 }
 
 /// Returns the error that [`change`] would return, and changes nothing.
-pub(crate) fn validate(caller: &Caller, change: ChangeGroupConfig) -> Result<()> {
+pub fn validate(caller: &Caller, change: ChangeGroupConfig) -> Result<()> {
     authorize_change(caller, &change)?;
     topics::decide_on_copy(&caller.context, request_of(caller, change)).map(drop)
 }

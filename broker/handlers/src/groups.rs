@@ -20,24 +20,25 @@ use quire_protocol::{
     ErrorCode, OFFSETS_TOPIC, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition, group_name,
 };
 
-pub(crate) use super::access::GroupAction;
+pub use super::access::GroupAction;
 use quire_shard::error::{RequestError, Result};
+
+use quire_peers::coordinator::{CoordinatorLocation, MemberTimeout, OffsetRewind, topic};
 
 use super::access::{self, Operation, Resource, group_topics};
 use super::audit::{self, PendingChange};
 use super::caller::Caller;
 use super::group_lag::find_starts;
 use super::{group_gaps, kept_positions, share};
-use crate::coordinator::{CoordinatorLocation, MemberTimeout, OffsetRewind, topic};
 
 /// A group that the caller may use for one action.
-pub(crate) struct AuthorizedGroup<'a> {
+pub struct AuthorizedGroup<'a> {
     caller: &'a Caller,
     name: &'a str,
 }
 
 impl<'a> AuthorizedGroup<'a> {
-    pub(crate) fn authorize(caller: &'a Caller, action: GroupAction, name: &'a str) -> Result<Self> {
+    pub fn authorize(caller: &'a Caller, action: GroupAction, name: &'a str) -> Result<Self> {
         access::check_group(caller, action, name).map(|()| AuthorizedGroup { caller, name })
     }
 
@@ -65,7 +66,7 @@ impl<'a> AuthorizedGroup<'a> {
     /// Sends a request to the coordinator and keeps its rejection untranslated. Partitions in the request must come from an
     /// [`AuthorizedTopic`](super::authorized::AuthorizedTopic). A fetch of all offsets returns only those of
     /// topics that the caller may describe.
-    pub(crate) async fn send_raw(&self, request: Request) -> Result<Response, CoordinatorError> {
+    pub async fn send_raw(&self, request: Request) -> Result<Response, CoordinatorError> {
         let context = &self.caller.context;
         group_gaps::prepare_kafka_request(context, &request).await;
         let reset = offsets_reset_by(&request);
@@ -105,7 +106,7 @@ impl<'a> AuthorizedGroup<'a> {
     }
 
     /// Returns the members that the coordinator removed recently, and the recent commits that moved an offset back.
-    pub(crate) fn recent_events(&self) -> (Vec<MemberTimeout>, Vec<OffsetRewind>) {
+    pub fn recent_events(&self) -> (Vec<MemberTimeout>, Vec<OffsetRewind>) {
         let coordinators = &self.caller.context.features.coordinators;
         (coordinators.recent_departures(self.name), coordinators.recent_rewinds(self.name))
     }
@@ -133,12 +134,12 @@ impl<'a> AuthorizedGroup<'a> {
 }
 
 /// Returns the partition of the internal topic that holds a group, if it has a leader.
-pub(crate) fn partition_of(caller: &Caller, group: &str) -> Result<TopicPartition> {
+pub fn partition_of(caller: &Caller, group: &str) -> Result<TopicPartition> {
     caller.context.features.coordinators.locate(group).map(|place| place.partition)
 }
 
 /// Authorizes the operation for which a client looks for the coordinator, so that a refusal advises no wider permission.
-pub(crate) fn check_intent(caller: &Caller, operation: Operation, group: &str) -> Result<()> {
+pub fn check_intent(caller: &Caller, operation: Operation, group: &str) -> Result<()> {
     let action = match operation {
         Operation::Describe => GroupAction::Describe,
         Operation::Alter => GroupAction::Reset,
@@ -149,7 +150,7 @@ pub(crate) fn check_intent(caller: &Caller, operation: Operation, group: &str) -
 }
 
 /// Finds a group's coordinator. The first call creates the internal offsets topic.
-pub(crate) async fn coordinator_of(caller: &Caller, group: &str) -> Result<CoordinatorLocation> {
+pub async fn coordinator_of(caller: &Caller, group: &str) -> Result<CoordinatorLocation> {
     AuthorizedGroup::open(caller, GroupAction::Locate, group)?;
     topic::ensure_offsets_topic(&*caller.context.metadata).await?;
     caller.context.features.coordinators.locate(group)
@@ -157,7 +158,7 @@ pub(crate) async fn coordinator_of(caller: &Caller, group: &str) -> Result<Coord
 
 /// Handles a member's heartbeat. Returns `None` if the member left. Leaving needs no permission, so that its
 /// partitions are released at once.
-pub(crate) async fn heartbeat(caller: &Caller, heartbeat: Heartbeat) -> Result<Option<HeartbeatResponse>> {
+pub async fn heartbeat(caller: &Caller, heartbeat: Heartbeat) -> Result<Option<HeartbeatResponse>> {
     let group = Arc::clone(&heartbeat.group);
     check_group_name(&group)?;
     if heartbeat.epoch >= Generation::JOIN_EPOCH {
@@ -178,7 +179,7 @@ pub(crate) async fn heartbeat(caller: &Caller, heartbeat: Heartbeat) -> Result<O
 }
 
 /// Commits offsets, one outcome for each. Fails if the member is unknown or belongs to another principal.
-pub(crate) async fn commit(caller: &Caller, commit: Commit) -> Result<Vec<(TopicPartition, CommitOutcome)>> {
+pub async fn commit(caller: &Caller, commit: Commit) -> Result<Vec<(TopicPartition, CommitOutcome)>> {
     let group = Arc::clone(&commit.group);
     let action = if commit.sender.is_some() { GroupAction::Commit } else { GroupAction::CommitFromOutside };
     let authorized = AuthorizedGroup::open(caller, action, &group)?;
@@ -200,10 +201,7 @@ pub(crate) async fn commit(caller: &Caller, commit: Commit) -> Result<Vec<(Topic
 }
 
 /// Returns the offsets that a member starts from. Fails with a retriable error while an open transaction can replace one of them.
-pub(crate) async fn fetch(
-    caller: &Caller,
-    fetch: FetchOffsets,
-) -> Result<Vec<(TopicPartition, CommittedOffset)>> {
+pub async fn fetch(caller: &Caller, fetch: FetchOffsets) -> Result<Vec<(TopicPartition, CommittedOffset)>> {
     let group = Arc::clone(&fetch.group);
     let group = AuthorizedGroup::open(caller, GroupAction::Describe, &group)?;
     check_partitions(caller, Operation::Describe, fetch.partitions.iter().flatten().copied())?;
@@ -228,7 +226,7 @@ pub(crate) async fn fetch(
 
 /// Lists the groups that this broker coordinates and the caller may describe, omitting topics that it may not
 /// describe. Also returns the partitions of the offsets topic that are still loading.
-pub(crate) async fn list(caller: &Caller) -> (Vec<GroupSummary>, Vec<PartitionIndex>) {
+pub async fn list(caller: &Caller) -> (Vec<GroupSummary>, Vec<PartitionIndex>) {
     let (responses, loading) =
         caller.context.features.coordinators.send_to_all(&caller.principal, &Request::List).await;
     let image = caller.image();
@@ -249,7 +247,7 @@ pub(crate) async fn list(caller: &Caller) -> (Vec<GroupSummary>, Vec<PartitionIn
 }
 
 /// Describes a group's members, assignments and offsets, without the topics that the caller may not describe.
-pub(crate) async fn describe<'a>(
+pub async fn describe<'a>(
     caller: &'a Caller,
     group: &'a str,
 ) -> Result<(AuthorizedGroup<'a>, Box<GroupDescription>)> {
@@ -278,7 +276,7 @@ pub(crate) async fn describe<'a>(
 }
 
 /// Describes a group without its offsets. Like Kafka's DescribeGroups this needs no permission on topics, except with the role `join`.
-pub(crate) async fn describe_members(caller: &Caller, group: &str) -> Result<Box<GroupDescription>> {
+pub async fn describe_members(caller: &Caller, group: &str) -> Result<Box<GroupDescription>> {
     let mut description = AuthorizedGroup::open(caller, GroupAction::Describe, group)?.description().await?;
     if access::is_granted_by_join(caller, Operation::Describe, group) {
         group_topics::check_visible(caller, &caller.image(), &description)?;
@@ -292,7 +290,7 @@ pub(crate) async fn describe_members(caller: &Caller, group: &str) -> Result<Box
 
 /// Resets the offsets of a group that has no members. A reset that deletes offsets also needs Delete on the group.
 /// Without `as_share_group`, a new group becomes a consumer group.
-pub(crate) async fn reset(caller: &Caller, reset: ResetOffsets, as_share_group: bool) -> Result<()> {
+pub async fn reset(caller: &Caller, reset: ResetOffsets, as_share_group: bool) -> Result<()> {
     let group = Arc::clone(&reset.group);
     let authorized = AuthorizedGroup::open(caller, GroupAction::Reset, &group)?;
     if !reset.forget.is_empty() {
@@ -324,7 +322,7 @@ pub(crate) async fn reset(caller: &Caller, reset: ResetOffsets, as_share_group: 
 }
 
 /// Gives a group the settings of a new share group, if a reset is about to create it. It ignores errors that the reset will report.
-pub(crate) async fn set_up_share_group(caller: &Caller, name: &str) -> Result<()> {
+pub async fn set_up_share_group(caller: &Caller, name: &str) -> Result<()> {
     if group_name::check(name).is_err()
         || !access::is_allowed(&caller.image(), caller.requester(), Operation::Alter, Resource::Group(name))
     {
@@ -339,7 +337,7 @@ pub(crate) async fn set_up_share_group(caller: &Caller, name: &str) -> Result<()
 }
 
 /// Pauses, resumes or resets a group that may have members. It needs the permissions of a reset of the same partitions.
-pub(crate) async fn hold(caller: &Caller, group: &str, action: HoldAction) -> Result<()> {
+pub async fn hold(caller: &Caller, group: &str, action: HoldAction) -> Result<()> {
     let authorized = AuthorizedGroup::open(caller, GroupAction::Reset, group)?;
     let description = authorized.description().await?;
     if let HoldAction::Reset { offsets, forget, .. } = &action {
@@ -378,7 +376,7 @@ pub(crate) async fn hold(caller: &Caller, group: &str, action: HoldAction) -> Re
 }
 
 /// Dismisses a group's losses in these partitions, except those that were stored after `until`.
-pub(crate) async fn dismiss_losses(
+pub async fn dismiss_losses(
     caller: &Caller,
     group: &str,
     partitions: Vec<TopicPartition>,
@@ -392,7 +390,7 @@ pub(crate) async fn dismiss_losses(
 /// Deletes a group without members. The caller must also be allowed to consume the topics that it reads for others.
 ///
 /// Kafka asks only for Delete. Under that rule, removing Read from the role `join` would let its holder delete more groups.
-pub(crate) async fn delete(caller: &Caller, group: &str) -> Result<()> {
+pub async fn delete(caller: &Caller, group: &str) -> Result<()> {
     let authorized = AuthorizedGroup::open(caller, GroupAction::Delete, group)?;
     let description = authorized.description().await?;
     group_topics::check_all(caller, &caller.image(), Operation::Read, &description)?;
@@ -409,7 +407,7 @@ pub(crate) async fn delete(caller: &Caller, group: &str) -> Result<()> {
 }
 
 /// Deletes a group's offsets in one topic, unless a member subscribes to that topic.
-pub(crate) async fn delete_offsets(caller: &Caller, group: &str, topic: TopicId) -> Result<()> {
+pub async fn delete_offsets(caller: &Caller, group: &str, topic: TopicId) -> Result<()> {
     let authorized = AuthorizedGroup::open(caller, GroupAction::Delete, group)?;
     access::check_partition(caller, Operation::Read, TopicPartition { topic, partition: PartitionIndex(0) })?;
     let description = authorized.description().await?;

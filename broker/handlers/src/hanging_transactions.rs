@@ -5,6 +5,8 @@ use quire_host::clock::Clock;
 use quire_protocol::batch::{Marker, ProducerIdentity};
 use quire_protocol::transaction::{TransactionErrorKind, TransactionNumber, TransactionOutcome};
 use quire_protocol::{ErrorCode, TopicPartition, command, limits, sentence};
+use quire_services::archive::lost_markers::head_with_outcome;
+use quire_services::audit::Event;
 use quire_shard::PartitionHandle;
 use quire_shard::error::{RequestError, Result};
 use tokio::time::timeout;
@@ -12,17 +14,15 @@ use tokio::time::timeout;
 use super::access::{self, Operation, Resource};
 use super::audit::PendingChange;
 use super::caller::Caller;
-use crate::archive::lost_markers::head_with_outcome;
-use crate::audit::Event;
 
 /// Fails unless the caller is an administrator.
-pub(crate) fn authorize(caller: &Caller) -> Result<()> {
+pub fn authorize(caller: &Caller) -> Result<()> {
     access::authorize(caller, Operation::Alter, Resource::Cluster)
 }
 
 /// Aborts the producer's open transaction in a partition that this broker leads, and returns whether there was one. `last_ended` is the
 /// producer's last ended transaction as the caller saw it: if a later one has ended since, the open one is not the one that was meant.
-pub(crate) async fn abort(
+pub async fn abort(
     caller: &Caller,
     id: TopicPartition,
     producer: ProducerIdentity,

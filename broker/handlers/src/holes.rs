@@ -3,12 +3,11 @@
 use std::sync::Arc;
 
 use quire_engine::controller::Image;
+use quire_node::findings::Finding;
+use quire_node::health_checks::Check;
 use quire_protocol::advice::Sentence;
 use quire_protocol::{BrokerId, TopicPartition, command, sentence};
 use quire_shard::Holes;
-
-use crate::findings::Finding;
-use crate::health_checks::Check;
 
 /// The most partitions with a finding of their own, and the most ranges that each names.
 const NAMED_MAX: usize = 5;

@@ -32,7 +32,7 @@ const WRITE_POLL_PAUSE: Duration = Duration::from_millis(1);
 
 /// The attempts to append new ids to the partitions of one broker.
 #[derive(Debug, Default)]
-pub(crate) struct IdRaces {
+pub struct IdRaces {
     hasher: RandomState,
     partitions: Mutex<HashMap<TopicPartition, Attempts>>,
 }

@@ -6,11 +6,11 @@ use quire_protocol::topic_config::{THROTTLED_FOLLOWERS, THROTTLED_LEADERS, Topic
 use quire_protocol::{
     AUDIT_TOPIC, CollectBTree, ErrorCode, TRANSACTIONS_TOPIC, command, is_internal_topic, limits, sentence,
 };
+use quire_services::audit::{Event, Outcome};
 use quire_shard::error::{RequestError, Result};
 
 use super::audit;
 use super::caller::Caller;
-use crate::audit::{Event, Outcome};
 
 /// Other values of these settings could lose committed offsets or the outcomes of transactions.
 const COORDINATOR_FIXED_SETTINGS: &[&str] = &[
@@ -27,7 +27,7 @@ const COORDINATOR_FIXED_SETTINGS: &[&str] = &[
 const AUDIT_FREE_SETTINGS: &[&str] = &["min.insync.replicas", THROTTLED_LEADERS, THROTTLED_FOLLOWERS];
 
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum TopicChange<'a> {
+pub enum TopicChange<'a> {
     Create,
     AddPartitions,
     /// A setting's name and its new value; `None` is the default.
@@ -37,7 +37,7 @@ pub(crate) enum TopicChange<'a> {
 }
 
 /// Fails if the topic is internal and must not change this way. The attempt is recorded in the audit log.
-pub(crate) fn check(caller: &Caller, topic: &str, change: TopicChange) -> Result<()> {
+pub fn check(caller: &Caller, topic: &str, change: TopicChange) -> Result<()> {
     let objection = match topic {
         AUDIT_TOPIC => audit_objection(change),
         TRANSACTIONS_TOPIC => transactions_objection(change),

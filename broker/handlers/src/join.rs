@@ -2,25 +2,25 @@
 
 use std::time::Duration;
 
+use quire_cluster::cluster;
+use quire_cluster::cluster::join::admit::JoinHandler;
 use quire_engine::controller::image::tokens::{Token, TokenIssuer, token_id};
 use quire_engine::controller::{Image, Request};
+use quire_node::tls::authority::{self, PublicKey, Subject};
+use quire_node::tls::certificates::ADMINISTRATOR;
+use quire_node::tls::signer::SignError;
+use quire_node::tls::token::JoinToken;
+use quire_peers::certificates::SignedCert;
 use quire_protocol::{BrokerId, ErrorCode, command, limits, sentence};
+use quire_services::audit::{Event, Origin};
 use quire_shard::error::RequestError;
 
 use super::access::{self, Operation, Resource};
 use super::audit::{self, PendingChange};
 use super::caller::Caller;
 use super::context::Context;
-use crate::audit::{Event, Origin};
-use crate::cluster;
-use crate::cluster::join::admit::JoinHandler;
-use crate::tls::authority::{self, PublicKey, Subject};
-use crate::tls::certificates::ADMINISTRATOR;
-use crate::tls::live::SignedCert;
-use crate::tls::signer::SignError;
-use crate::tls::token::JoinToken;
 
-pub(crate) async fn create_token(caller: &Caller, age: Duration) -> Result<JoinToken, RequestError> {
+pub async fn create_token(caller: &Caller, age: Duration) -> Result<JoinToken, RequestError> {
     let context = &caller.context;
     let principal = &caller.principal;
     let change = PendingChange::begin(caller, || {
@@ -40,13 +40,13 @@ pub(crate) async fn create_token(caller: &Caller, age: Duration) -> Result<JoinT
 }
 
 /// A token that has not expired.
-pub(crate) struct ListedToken {
-    pub(crate) id: String,
-    pub(crate) token: Token,
-    pub(crate) is_suspended: bool,
+pub struct ListedToken {
+    pub id: String,
+    pub token: Token,
+    pub is_suspended: bool,
 }
 
-pub(crate) fn list_tokens(caller: &Caller) -> Result<Vec<ListedToken>, RequestError> {
+pub fn list_tokens(caller: &Caller) -> Result<Vec<ListedToken>, RequestError> {
     access::authorize(caller, Operation::Describe, Resource::Cluster)?;
     Ok(unexpired_tokens(&caller.image()).collect())
 }
@@ -60,7 +60,7 @@ pub(super) fn unexpired_tokens(image: &Image) -> impl Iterator<Item = ListedToke
     })
 }
 
-pub(crate) async fn withdraw_token(caller: &Caller, id: &str) -> Result<(), RequestError> {
+pub async fn withdraw_token(caller: &Caller, id: &str) -> Result<(), RequestError> {
     access::authorize(caller, Operation::Alter, Resource::Cluster)?;
     caller.context.cluster.catch_up_within(limits::PROPOSE_TIME_MAX).await?;
     let hash = caller.image().tokens().map(|(hash, _)| *hash).find(|hash| token_id(hash) == id);
@@ -76,9 +76,9 @@ pub(crate) async fn withdraw_token(caller: &Caller, id: &str) -> Result<(), Requ
 }
 
 /// A connection that presents a join token or proves the members' secret.
-pub(crate) struct Joiner<'a> {
-    pub(crate) context: &'a Context,
-    pub(crate) client: Origin,
+pub struct Joiner<'a> {
+    pub context: &'a Context,
+    pub client: Origin,
 }
 
 impl JoinHandler for Joiner<'_> {

@@ -18,14 +18,14 @@ use quire_engine::group::CoordinatorError;
 use quire_engine::group::description::GroupDescription;
 use quire_engine::group::records::CommittedOffset;
 use quire_engine::group::request::{OffsetChange, Request, Response, TransactionalCommit};
+use quire_node::findings::{Finding, Findings};
+use quire_node::health_checks::Check;
+use quire_peers::coordinator::topic::partition_of;
 use quire_protocol::sync::lock;
 use quire_protocol::{BrokerId, OFFSETS_TOPIC, Offset, PartitionIndex, TopicId, TopicPartition, sentence};
 use tokio::time::{Instant, timeout};
 
 use super::caller::Caller;
-use crate::coordinator::topic::partition_of;
-use crate::findings::{Finding, Findings};
-use crate::health_checks::Check;
 
 /// The most partitions of all groups whose topic is remembered, in about 6 MiB. Beyond that, the table starts empty again.
 const POSITIONS_MAX: usize = 200_000;
@@ -39,7 +39,7 @@ const REPORT_TIME: Duration = Duration::from_secs(60 * 60);
 const STORE_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// The state is in memory, and does not follow a group to another coordinator.
-pub(crate) struct KeptPositions {
+pub struct KeptPositions {
     broker: BrokerId,
     findings: Findings,
     hasher: RandomState,
@@ -189,7 +189,7 @@ impl<'a> CoordinatedGroup<'a> {
 }
 
 impl KeptPositions {
-    pub(crate) fn new(broker: BrokerId, findings: Findings) -> KeptPositions {
+    pub fn new(broker: BrokerId, findings: Findings) -> KeptPositions {
         KeptPositions {
             broker,
             findings,

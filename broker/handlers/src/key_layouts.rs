@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use quire_engine::controller::Image;
 use quire_engine::controller::image::Topic;
+use quire_node::findings::{Finding, list_first};
+use quire_node::health_checks::Check;
 use quire_protocol::key_hash::KeyHash;
 use quire_protocol::{command, sentence};
 use quire_shard::error::{RequestError, Result};
@@ -13,19 +15,12 @@ use tokio::time::timeout;
 use super::access::{self, Operation, Resource};
 use super::caller::Caller;
 use super::describe;
-use crate::findings::{Finding, list_first};
-use crate::health_checks::Check;
 
 /// Shorter than a client's timeout for a request. A small topic is scanned within this time.
 const SCAN_WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// Stores a producer's hash, and returns the topic. A producer's default counts only in a topic without keys.
-pub(crate) async fn name_hash(
-    caller: &Caller,
-    name: &str,
-    hash: KeyHash,
-    is_default: bool,
-) -> Result<Arc<Topic>> {
+pub async fn name_hash(caller: &Caller, name: &str, hash: KeyHash, is_default: bool) -> Result<Arc<Topic>> {
     access::authorize(caller, Operation::Write, Resource::Topic(name))?;
     let topic = find_visible(caller, name)?;
     if topic.key_layout().is_some_and(|layout| !(is_default && layout.has_keys)) {
@@ -35,7 +30,7 @@ pub(crate) async fn name_hash(
 }
 
 /// Returns the topic once its keys are known, or after some seconds.
-pub(crate) async fn wait_for_layout(caller: &Caller, name: &str) -> Result<Arc<Topic>> {
+pub async fn wait_for_layout(caller: &Caller, name: &str) -> Result<Arc<Topic>> {
     let topic = find_visible(caller, name)?;
     let _ = timeout(SCAN_WAIT_MAX, caller.context.features.key_layouts.wait_for_scan(topic.id)).await;
     find_visible(caller, name)

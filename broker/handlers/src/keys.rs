@@ -29,28 +29,28 @@ const FRAMING_BYTES: usize = 48;
 const TRANSACTION_WAIT_MAX: Duration = Duration::from_millis(1500);
 
 /// A request for records of one key.
-pub(crate) struct KeyQuery {
-    pub(crate) partition: TopicPartition,
+pub struct KeyQuery {
+    pub partition: TopicPartition,
     /// The leader epoch in the client's metadata.
-    pub(crate) leader_epoch: LeaderEpoch,
+    pub leader_epoch: LeaderEpoch,
     /// The encoded [`Placement`] by which the client placed the key, if it did.
-    pub(crate) partition_count: Option<NonZeroU32>,
-    pub(crate) key: Vec<u8>,
+    pub partition_count: Option<NonZeroU32>,
+    pub key: Vec<u8>,
     /// Where the page starts; `None` asks for the last record.
-    pub(crate) from: Option<Offset>,
+    pub from: Option<Offset>,
 }
 
 /// Records of one key that fit [`limits::KEY_PAGE_BYTES_MAX`], oldest first.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct KeyPage {
-    pub(crate) records: Vec<RecordView>,
+pub struct KeyPage {
+    pub records: Vec<RecordView>,
     /// A record after `records` that fits no page. The client consumes it.
-    pub(crate) large_record: Option<Offset>,
-    pub(crate) next: Option<Offset>,
+    pub large_record: Option<Offset>,
+    pub next: Option<Offset>,
 }
 
 /// Fails if the caller may not consume the topic, the topic has no key index, or this broker may lack acknowledged records.
-pub(crate) async fn read_key(caller: &Caller, query: KeyQuery) -> Result<KeyPage, RequestError> {
+pub async fn read_key(caller: &Caller, query: KeyQuery) -> Result<KeyPage, RequestError> {
     access::check_partition(caller, Operation::Read, query.partition)?;
     if query.key.len() > limits::LOOKUP_KEY_BYTES_MAX {
         let length = query.key.len();

@@ -6,13 +6,22 @@ use std::time::Duration;
 
 use quire_base::budget::Budget;
 use quire_base::tasks::spawn;
+use quire_cluster::cluster::ClusterView;
 use quire_engine::controller::image::logins::{
     IssuedCertificate, LoginRequest, ScramCredential, ScramMechanism, Series, User, UserChange,
 };
 use quire_engine::controller::{Image, Request, check_outside_principal};
 use quire_host::metadata_log::Metadata;
+use quire_node::shutdown::Stopping;
+use quire_node::tls::authority::{self, LEAF_LIFETIME, PublicKey, Subject};
+use quire_node::tls::certificates::ADMINISTRATOR;
+use quire_node::tls::clients::ANONYMOUS;
+use quire_node::tls::parsed::CertificateInfo;
+use quire_node::tls::peers::parse_broker_name;
+use quire_peers::certificates::{SignedCert, signing_failure};
 use quire_protocol::stream::PASSWORD_REVOKED;
 use quire_protocol::{Timestamp, limits};
+use quire_services::audit::Origin;
 use quire_shard::error::Result;
 use rustls_pki_types::{CertificateDer, UnixTime};
 use tokio::sync::{Semaphore, watch};
@@ -22,33 +31,24 @@ use super::audit::{record_login, record_refused_certificate};
 use super::context::Context;
 use super::passwords;
 use super::principals::connections::{ConnectionList, CredentialKind};
-use crate::audit::Origin;
-use crate::cluster::ClusterView;
-use crate::shutdown::Stopping;
-use crate::tls::authority::{self, LEAF_LIFETIME, PublicKey, Subject};
-use crate::tls::certificates::ADMINISTRATOR;
-use crate::tls::clients::ANONYMOUS;
-use crate::tls::live::SignedCert;
-use crate::tls::parsed::CertificateInfo;
-use crate::tls::peers::parse_broker_name;
 
 /// The time after which a metadata change has reached every healthy broker.
 pub(super) const PROPAGATION_TIME: Duration = Duration::from_secs(1);
 
 const USER_UPDATES_AT_ONCE: usize = 4;
 
-pub(crate) const REVOKED_MESSAGE: &str = "the certificate is revoked; an administrator makes a new profile";
+pub const REVOKED_MESSAGE: &str = "the certificate is revoked; an administrator makes a new profile";
 
 const NAME_OF_CLUSTER: &str = "only the cluster's authority may name its users, admin, anonymous and brokers";
 
 /// The name in the audit log for a login by TLS.
 pub(crate) const CERTIFICATE_MECHANISM: &str = "certificate";
 /// The name in the audit log for a native client's login by password.
-pub(crate) const PASSWORD_MECHANISM: &str = "password";
+pub const PASSWORD_MECHANISM: &str = "password";
 
 #[derive(Debug, Clone)]
-pub(crate) struct Login {
-    pub(crate) principal: String,
+pub struct Login {
+    pub principal: String,
     proof: Credential,
 }
 
@@ -65,12 +65,12 @@ enum Credential {
 }
 
 /// The state that all logins of a broker share.
-pub(crate) struct LoginState {
+pub struct LoginState {
     /// Changes when permissions, quotas, users or revocations do.
     pub(super) access: watch::Receiver<Arc<Image>>,
     /// Limits concurrent checks of passwords across all listeners, by client address.
     pub(super) password_checks: Arc<Budget>,
-    pub(crate) connections: Arc<ConnectionList>,
+    pub connections: Arc<ConnectionList>,
     user_updates: Arc<UserUpdates>,
 }
 
@@ -82,13 +82,13 @@ struct UserUpdates {
 }
 
 impl Login {
-    pub(crate) fn without_credentials(principal: &str) -> Login {
+    pub fn without_credentials(principal: &str) -> Login {
         Login { principal: principal.to_owned(), proof: Credential::None }
     }
 
     /// Authenticates the certificate chain of a TLS handshake. The client must not be served while the login
     /// [has expired](Login::has_expired). The error is the message for the client, and is recorded in the audit log.
-    pub(crate) async fn by_certificate(
+    pub async fn by_certificate(
         context: &Context,
         client: &Origin,
         chain: &[CertificateDer<'_>],
@@ -146,7 +146,7 @@ impl Login {
     }
 
     /// Creates the login of a client that has proven this password. `None` if the password has changed since.
-    pub(crate) fn by_password(
+    pub fn by_password(
         image: &Image,
         user: &str,
         mechanism: ScramMechanism,
@@ -160,7 +160,7 @@ impl Login {
     }
 
     /// Creates the login of a client whose verified token names this principal. The error is the message for the client.
-    pub(crate) fn by_token(image: &Image, principal: String) -> Result<Login, &'static str> {
+    pub fn by_token(image: &Image, principal: String) -> Result<Login, &'static str> {
         check_outside_principal(&principal)?;
         let proof = Credential::Token(image.logins().series(&principal));
         Some(Login { principal, proof })
@@ -169,7 +169,7 @@ impl Login {
     }
 
     /// Records in the audit log that a login without SASL is complete, or why it is refused after all.
-    pub(crate) fn record(&self, context: &Context, client: &Origin, result: Result<(), &'static str>) {
+    pub fn record(&self, context: &Context, client: &Origin, result: Result<(), &'static str>) {
         let mechanism = match self.proof {
             Credential::None => "none",
             Credential::Password(..) => PASSWORD_MECHANISM,
@@ -178,7 +178,7 @@ impl Login {
         record_login(context, client, Some(&self.principal), mechanism, result);
     }
 
-    pub(crate) fn expires_at(&self) -> Option<Timestamp> {
+    pub fn expires_at(&self) -> Option<Timestamp> {
         match &self.proof {
             Credential::None | Credential::Password(..) | Credential::Token(_) => None,
             Credential::Cluster(certificate) => Some(certificate.expires_at),
@@ -209,13 +209,13 @@ impl Login {
         }
     }
 
-    pub(crate) fn has_expired(&self) -> bool {
+    pub fn has_expired(&self) -> bool {
         self.expires_at().is_some_and(|at| at < authority::now())
     }
 
     /// Waits until the login is revoked, and returns the message for the client. Meanwhile, periodically
     /// records that the user is connected.
-    pub(crate) async fn wait_until_revoked(&self, context: &Context) -> &'static str {
+    pub async fn wait_until_revoked(&self, context: &Context) -> &'static str {
         let mut changes = context.features.logins.access.clone();
         if matches!(self.proof, Credential::None) {
             return std::future::pending().await;
@@ -249,7 +249,7 @@ impl Login {
     }
 
     /// Returns the message for a client whose login is no longer valid.
-    pub(crate) fn revocation_message(&self) -> &'static str {
+    pub fn revocation_message(&self) -> &'static str {
         match self.proof {
             Credential::Password(..) => PASSWORD_REVOKED,
             Credential::Token(_) => "the user that the token names was revoked, deleted or created",
@@ -261,7 +261,7 @@ impl Login {
     }
 
     /// Signs the client's key again if its certificate is past half its lifetime, or the CA is being rotated.
-    pub(crate) async fn renew_certificate(&mut self, context: &Context) -> Result<Option<SignedCert>> {
+    pub async fn renew_certificate(&mut self, context: &Context) -> Result<Option<SignedCert>> {
         let Credential::Cluster(certificate) = &self.proof else { return Ok(None) };
         let Some(key) = PublicKey::from_bytes(&certificate.public_key) else { return Ok(None) };
         let image = context.metadata.image();
@@ -271,14 +271,19 @@ impl Login {
             (0..PROPAGATION_TIME.as_millis() as i64).contains(&(now.0 - rotation.since.0))
         });
         let is_replaced = !is_spreading
-            && certificate.issuer != context.features.certificates.authorities()?.of_clients.name;
+            && certificate.issuer
+                != context.features.certificates.authorities().map_err(signing_failure)?.of_clients.name;
         let is_due = is_replaced || certificate.expires_within(LEAF_LIFETIME / 2, now);
         if !is_due || !self.is_valid(&image) || parse_broker_name(&self.principal).is_some() {
             return Ok(None);
         }
         let series = certificate.series();
-        let signed =
-            context.features.certificates.sign_client(Subject::client(&self.principal, series), key).await?;
+        let signed = context
+            .features
+            .certificates
+            .sign_client(Subject::client(&self.principal, series), key)
+            .await
+            .map_err(signing_failure)?;
         tracing::info!(principal = self.principal, "renewed a client's certificate");
         if image.logins().user(&self.principal).is_some() {
             self.update_user(
@@ -290,7 +295,7 @@ impl Login {
         Ok(Some(signed))
     }
 
-    pub(crate) fn is_valid(&self, image: &Image) -> bool {
+    pub fn is_valid(&self, image: &Image) -> bool {
         match &self.proof {
             Credential::None => true,
             Credential::External(..) => !self.has_expired() && image.logins().user(&self.principal).is_none(),
@@ -331,7 +336,7 @@ impl Login {
 }
 
 /// Returns the mechanism's name in SASL.
-pub(crate) fn scram_name(mechanism: ScramMechanism) -> &'static str {
+pub fn scram_name(mechanism: ScramMechanism) -> &'static str {
     match mechanism {
         ScramMechanism::Sha256 => "SCRAM-SHA-256",
         ScramMechanism::Sha512 => "SCRAM-SHA-512",
@@ -345,7 +350,7 @@ fn is_reserved(principal: &str) -> bool {
 
 /// Starts to follow the metadata. Only images that can revoke a login or a permission, or that change a quota, count as changes,
 /// because each wakes every connection and stream.
-pub(crate) fn start(cluster: &ClusterView, mut stopping: Stopping) -> LoginState {
+pub fn start(cluster: &ClusterView, mut stopping: Stopping) -> LoginState {
     let mut images = cluster.metadata.changes();
     let (sender, access) = watch::channel(Arc::clone(&images.borrow_and_update()));
     let follow = async move {

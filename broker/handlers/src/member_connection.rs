@@ -12,16 +12,16 @@ static NEXT_ID: AtomicU64 = AtomicU64::new(0);
 
 /// The coordinators' name for one connection. The connection gets it with the first heartbeat that has a grace.
 #[derive(Default)]
-pub(crate) struct MemberConnection(OnceLock<ConnectionId>);
+pub struct MemberConnection(OnceLock<ConnectionId>);
 
 impl MemberConnection {
-    pub(crate) fn grace(&self, duration: Duration) -> Grace {
+    pub fn grace(&self, duration: Duration) -> Grace {
         let connection = *self.0.get_or_init(|| ConnectionId(NEXT_ID.fetch_add(1, Ordering::Relaxed)));
         Grace { connection, duration }
     }
 
     /// Starts the grace of the connection's members. It can be repeated.
-    pub(crate) async fn report_closed(&self, caller: &Caller) {
+    pub async fn report_closed(&self, caller: &Caller) {
         let Some(id) = self.0.get() else { return };
         // A broker that stops closes the connections of live members.
         if !caller.context.stopping.is_requested() {

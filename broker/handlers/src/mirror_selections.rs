@@ -4,11 +4,11 @@ use quire_engine::controller::Request;
 use quire_engine::controller::image::mirrors::Selection;
 use quire_engine::controller::mirrors::MirrorRequest;
 use quire_engine::mirror::reconcile::SourceTopics;
+use quire_services::mirror::start::StartRequest;
 use quire_shard::error::{RequestError, Result};
 
 use super::caller::Caller;
 use super::{deletion, topics};
-use crate::mirror::start::StartRequest;
 
 /// Removes the request's selections. This needs no source, which may be lost.
 pub(super) async fn unfollow(caller: &Caller, request: &StartRequest) -> Result<()> {

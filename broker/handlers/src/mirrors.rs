@@ -9,20 +9,20 @@ use quire_engine::controller::image::mirrors::MirrorState;
 use quire_engine::controller::mirrors::{MirrorRequest, StartMirror};
 use quire_engine::controller::{Request, check_topic_name};
 use quire_host::metadata_log::ProposeError;
+use quire_node::mirror_source::SourceMetadata;
 use quire_protocol::advice::Sentence;
 use quire_protocol::{ErrorCode, PartitionIndex, command, sentence};
+use quire_services::mirror::admin::TopicSelection;
+use quire_services::mirror::promote::{PromotionMode, PromotionPlan};
+use quire_services::mirror::returning::{ReturnStep, ReturningPartition, ranges_per_partition};
+use quire_services::mirror::start::{PlannedStart, StartRequest};
+use quire_services::mirror::status::StatusPage;
 use quire_shard::error::{RequestError, Result};
 use tokio::time::Instant;
 
 use super::access::{self, Operation, Resource};
 use super::caller::Caller;
 use super::{audit, mirror_selections, topics};
-use crate::mirror::admin::TopicSelection;
-use crate::mirror::promote::{PromotionMode, PromotionPlan};
-use crate::mirror::returning::{ReturnStep, ReturningPartition, ranges_per_partition};
-use crate::mirror::source::SourceMetadata;
-use crate::mirror::start::{PlannedStart, StartRequest};
-use crate::mirror::status::StatusPage;
 
 /// The topics that are planned and proposed together.
 const STARTS_AT_ONCE: usize = 64;
@@ -32,26 +32,23 @@ const START_TIME: Duration = Duration::from_secs(5);
 
 /// The result of starting one topic.
 #[derive(Default)]
-pub(crate) struct StartedMirror {
-    pub(crate) topic: String,
-    pub(crate) partitions: u32,
-    pub(crate) is_new: bool,
-    pub(crate) resumed: u32,
-    pub(crate) notes: Vec<String>,
-    pub(crate) error: Option<Sentence>,
+pub struct StartedMirror {
+    pub topic: String,
+    pub partitions: u32,
+    pub is_new: bool,
+    pub resumed: u32,
+    pub notes: Vec<String>,
+    pub error: Option<Sentence>,
     /// Why the step of a return must be repeated.
-    pub(crate) waiting_for: Option<String>,
+    pub waiting_for: Option<String>,
     /// Empty unless the topic is returning, or has just returned.
-    pub(crate) returning: Vec<ReturningPartition>,
+    pub returning: Vec<ReturningPartition>,
     /// Whether a return has deleted the topic, as the source had.
-    pub(crate) is_deleted: bool,
+    pub is_deleted: bool,
 }
 
 /// Starts some of the selected topics, which fail independently. Also returns the first topic that is left.
-pub(crate) async fn start(
-    caller: &Caller,
-    request: StartRequest,
-) -> Result<(Vec<StartedMirror>, Option<String>)> {
+pub async fn start(caller: &Caller, request: StartRequest) -> Result<(Vec<StartedMirror>, Option<String>)> {
     access::authorize(caller, Operation::Alter, Resource::Cluster)?;
     check_names(&request.topics)?;
     let admin = &caller.context.features.mirrors;
@@ -131,7 +128,7 @@ fn fit_unshared_ranges(started: &mut [StartedMirror]) {
 }
 
 /// Returns one page of the selected mirrors that the caller may describe.
-pub(crate) async fn describe(
+pub async fn describe(
     caller: &Caller,
     selection: &TopicSelection,
     first: (&str, PartitionIndex),
@@ -151,7 +148,7 @@ pub(crate) async fn describe(
 }
 
 /// Advances the promotion as far as it can go now.
-pub(crate) async fn promote(
+pub async fn promote(
     caller: &Caller,
     selection: &TopicSelection,
     mode: PromotionMode,

@@ -29,13 +29,13 @@ const CONCURRENT_LOOKUPS: usize = 128;
 
 /// A resolved offset. The timestamp is set only if a timestamp lookup found a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct FoundOffset {
-    pub(crate) offset: Offset,
-    pub(crate) timestamp: Timestamp,
+pub struct FoundOffset {
+    pub offset: Offset,
+    pub timestamp: Timestamp,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum OffsetSpec {
+pub enum OffsetSpec {
     Beginning,
     End,
     Offset(Offset),
@@ -45,23 +45,23 @@ pub(crate) enum OffsetSpec {
 }
 
 /// The result for one partition.
-pub(crate) struct ListedOffset {
-    pub(crate) found: Result<FoundOffset>,
-    pub(crate) log_start: Offset,
-    pub(crate) last_stable_offset: Offset,
-    pub(crate) high_watermark: Offset,
+pub struct ListedOffset {
+    pub found: Result<FoundOffset>,
+    pub log_start: Offset,
+    pub last_stable_offset: Offset,
+    pub high_watermark: Offset,
 }
 
 /// Where the records of a time range are in one partition.
 #[derive(Default)]
-pub(crate) struct FoundTimes {
+pub struct FoundTimes {
     /// No readable record from here on is in the range; `None` if that is unknown.
-    pub(crate) end: Option<Offset>,
-    pub(crate) has_deleted: bool,
+    pub end: Option<Offset>,
+    pub has_deleted: bool,
 }
 
 /// Resolves positions in one topic.
-pub(crate) struct OffsetFinder<'a> {
+pub struct OffsetFinder<'a> {
     caller: &'a Caller,
     topic: TopicId,
     opened_at: Instant,
@@ -69,12 +69,12 @@ pub(crate) struct OffsetFinder<'a> {
 
 impl<'a> OffsetFinder<'a> {
     /// Fails if the caller may not describe the topic.
-    pub(crate) fn open(caller: &'a Caller, topic: TopicId) -> Result<OffsetFinder<'a>> {
+    pub fn open(caller: &'a Caller, topic: TopicId) -> Result<OffsetFinder<'a>> {
         check_topic_exists(caller, topic)?;
         Ok(OffsetFinder { caller, topic, opened_at: Instant::now() })
     }
 
-    pub(crate) async fn find(
+    pub async fn find(
         &self,
         partition: PartitionIndex,
         at: OffsetSpec,
@@ -97,7 +97,7 @@ impl<'a> OffsetFinder<'a> {
     }
 
     /// Continues a lookup of `at`, which has returned `first`, for a read of these times.
-    pub(crate) async fn find_times(
+    pub async fn find_times(
         &self,
         partition: PartitionIndex,
         times: TimeRange,
@@ -118,17 +118,17 @@ impl<'a> OffsetFinder<'a> {
         Ok(FoundTimes { end, has_deleted })
     }
 
-    pub(crate) fn key_layout(&self) -> Option<KeyLayout> {
+    pub fn key_layout(&self) -> Option<KeyLayout> {
         self.caller.image().topic(self.topic)?.key_layout().cloned()
     }
 
     /// Whether the partition may have a later end at a leader that this broker cannot reach.
-    pub(crate) fn may_be_outdated(&self, partition: PartitionIndex) -> bool {
+    pub fn may_be_outdated(&self, partition: PartitionIndex) -> bool {
         leadership::is_cut_off(self.caller, TopicPartition { topic: self.topic, partition })
     }
 
     /// Returns the partition's open transactions, oldest first, each with its age (milliseconds).
-    pub(crate) fn open_transactions(&self, partition: PartitionIndex) -> Vec<(OpenTransaction, u64)> {
+    pub fn open_transactions(&self, partition: PartitionIndex) -> Vec<(OpenTransaction, u64)> {
         let found =
             self.caller.context.partitions.leader_replica(TopicPartition { topic: self.topic, partition });
         let open = found.map(|partition| partition.reader().open_transactions()).unwrap_or_default();
@@ -136,7 +136,7 @@ impl<'a> OffsetFinder<'a> {
     }
 
     /// Returns how long ago the record at this offset was appended, if it can be read.
-    pub(crate) async fn age_ms(&self, partition: PartitionIndex, offset: Offset) -> Option<u64> {
+    pub async fn age_ms(&self, partition: PartitionIndex, offset: Offset) -> Option<u64> {
         record_age_ms(self.caller, TopicPartition { topic: self.topic, partition }, offset).await
     }
 }
@@ -144,26 +144,19 @@ impl<'a> OffsetFinder<'a> {
 /// Every permission on a topic reveals its offsets.
 impl<P> AuthorizedPartition<'_, P> {
     /// Fails on a follower, on a new leader whose high watermark is not confirmed yet, and on a leader that may have been replaced.
-    pub(crate) fn check_end_known(&self) -> Result<()> {
+    pub fn check_end_known(&self) -> Result<()> {
         check_end_current(self.caller, &self.handle)
     }
 
     /// Finds the first record below the readable end with this timestamp or a later one. As in Kafka, it may be aborted.
-    pub(crate) async fn offset_for_time(
-        &self,
-        time: i64,
-        isolation: IsolationLevel,
-    ) -> Result<Option<FoundOffset>> {
+    pub async fn offset_for_time(&self, time: i64, isolation: IsolationLevel) -> Result<Option<FoundOffset>> {
         let end = self.readable_end(isolation);
         look_up_time(self.caller, &self.handle, Timestamp(time), None, end).await
     }
 
     /// Finds the readable record with the largest timestamp. The log's own maximum may belong to a deleted or uncommitted record; then
     /// this does a binary search.
-    pub(crate) async fn max_timestamp_offset(
-        &self,
-        isolation: IsolationLevel,
-    ) -> Result<Option<FoundOffset>> {
+    pub async fn max_timestamp_offset(&self, isolation: IsolationLevel) -> Result<Option<FoundOffset>> {
         let mut latest = self.handle.reader().max_timestamp();
         if let Some(log) = archived::open(self.caller, &self.handle) {
             latest = latest.max(Box::pin(archived::max_timestamp(&log)).await?);
@@ -184,14 +177,14 @@ impl<P> AuthorizedPartition<'_, P> {
     }
 
     /// Returns the leader epoch that wrote this offset, or else the current one. `None` if the bucket has it and is unavailable.
-    pub(crate) async fn epoch_at(&self, offset: Offset) -> Option<LeaderEpoch> {
+    pub async fn epoch_at(&self, offset: Offset) -> Option<LeaderEpoch> {
         let epochs = archived::epochs_from(self.caller, &self.handle, offset, None);
         let epochs = timeout(OPTIONAL_LOOKUP_TIME_MAX, epochs).await.ok()?.ok()?;
         Some(epochs.epoch_at(offset).unwrap_or_else(|| self.leader_epoch()))
     }
 
     /// Returns the last leader epoch up to `epoch`, with its end offset. `None` if `epoch` has not started.
-    pub(crate) async fn epoch_end(&self, epoch: LeaderEpoch) -> Result<Option<(LeaderEpoch, Offset)>> {
+    pub async fn epoch_end(&self, epoch: LeaderEpoch) -> Result<Option<(LeaderEpoch, Offset)>> {
         let current = self.leader_epoch();
         // Read the end first, so that the epoch cache includes every epoch that wrote before it.
         let log_end = self.log_end();
@@ -217,7 +210,7 @@ impl From<RequestError> for ListedOffset {
 }
 
 /// Runs the lookups of one request, several at once, because each may take round trips to the bucket. Keeps their order.
-pub(crate) async fn look_up_all<T, F: Future>(requests: Vec<T>, look_up: impl Fn(T) -> F) -> Vec<F::Output> {
+pub async fn look_up_all<T, F: Future>(requests: Vec<T>, look_up: impl Fn(T) -> F) -> Vec<F::Output> {
     let mut results = Vec::with_capacity(requests.len());
     let mut rest = requests.into_iter();
     while !rest.as_slice().is_empty() {

@@ -2,15 +2,14 @@
 
 use quire_engine::controller::Image;
 use quire_engine::controller::image::{Partition, Topic};
+use quire_node::findings::Finding;
+use quire_node::health_checks::Check;
 use quire_protocol::{command, sentence};
-
-use crate::findings::Finding;
-use crate::health_checks::Check;
 
 /// The most partitions that a finding names.
 const NAMED_PARTITIONS_MAX: usize = 5;
 
-pub(crate) fn find_outages(image: &Image) -> Vec<Finding> {
+pub fn find_outages(image: &Image) -> Vec<Finding> {
     let down = image.brokers().filter(|broker| !broker.is_active()).map(|broker| Finding {
         summary: format!("broker {} is down or cut off", broker.id),
         detail: sentence!(

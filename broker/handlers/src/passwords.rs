@@ -8,19 +8,19 @@ use quire_base::tasks::blocking;
 use quire_engine::controller::Image;
 use quire_engine::controller::image::logins::{ScramCredential, ScramKeys, ScramMechanism};
 use quire_kafka::password::{self, ITERATIONS, SALT_LEN};
+use quire_node::tls::authority;
 
 use super::context::Context;
 use super::login::Login;
-use crate::tls::authority;
 
 /// The maximum number of concurrent checks of passwords. Each takes milliseconds of CPU time.
 pub(super) const CHECKS_MAX: usize = 4;
 /// The delay before a failure is reported. It slows password guessing, and clients that retry at once.
-pub(crate) const FAILURE_DELAY: Duration = Duration::from_millis(100);
-pub(crate) const WRONG_CREDENTIALS: &str = "the user name or the password is wrong";
+pub const FAILURE_DELAY: Duration = Duration::from_millis(100);
+pub const WRONG_CREDENTIALS: &str = "the user name or the password is wrong";
 
 /// Accepts the password of either credential, as SCRAM does. The error is the message for the client.
-pub(crate) async fn log_in(
+pub async fn log_in(
     context: &Context,
     peer: IpAddr,
     user: &str,
@@ -42,13 +42,13 @@ pub(crate) async fn log_in(
 }
 
 /// Another broker may have set the password a moment ago. Every login waits, so that its duration reveals nothing about the user.
-pub(crate) async fn wait_for_new_passwords(context: &Context) {
+pub async fn wait_for_new_passwords(context: &Context) {
     // A login must not need a quorum.
     let _ = context.cluster.catch_up().await;
 }
 
 /// Returns the name if it may be logged. A name that no user has may be a mistyped password.
-pub(crate) fn existing_name(image: &Image, name: &str) -> Option<Arc<str>> {
+pub fn existing_name(image: &Image, name: &str) -> Option<Arc<str>> {
     image.logins().user(name).map(|user| Arc::clone(&user.name))
 }
 
@@ -56,7 +56,7 @@ pub(crate) fn existing_name(image: &Image, name: &str) -> Option<Arc<str>> {
 ///
 /// A name without a credential gets a decoy that nothing matches, with a salt that is equal each time
 /// and on all brokers. So neither responses nor timing tell it from a user with a password of `quire user password`.
-pub(crate) fn credentials_of(image: &Image, name: &str, mechanism: ScramMechanism) -> Vec<ScramCredential> {
+pub fn credentials_of(image: &Image, name: &str, mechanism: ScramMechanism) -> Vec<ScramCredential> {
     let secret =
         blake3::derive_key("quire salts of unknown users", image.authority().map_or(&[], |sealed| sealed));
     let salt = blake3::keyed_hash(&secret, name.as_bytes()).as_bytes()[..SALT_LEN].to_vec();

@@ -19,25 +19,26 @@ use quire_protocol::{ErrorCode, LeaderEpoch, limits};
 use tokio::io::AsyncRead;
 use tokio::time::timeout;
 
-pub(crate) use super::access::StreamPermission;
+pub use super::access::StreamPermission;
 use quire_base::budget::{Upload, UploadError};
 use quire_shard::error::RequestError;
 use quire_shard::{Permit, ProduceRequest, Reply};
+
+use quire_node::traces::otlp::{Attribute, KIND_SERVER, Span};
+use quire_services::key_layouts::KeyWatch;
 
 use super::access::{self, Operation, Resource};
 use super::authorized::WritablePartition;
 use super::caller::Caller;
 use super::record_ids::{self, IdStream};
 use super::{keys, leadership, transactions};
-use crate::key_layouts::KeyWatch;
-use crate::traces::AppendTrace;
-use crate::traces::otlp::{Attribute, KIND_SERVER, Span};
+use crate::append_traces::AppendTrace;
 
 /// Appends one caller's batches to one partition, in one leader epoch.
-pub(crate) struct Appender<'a> {
-    pub(crate) partition: WritablePartition<'a>,
+pub struct Appender<'a> {
+    pub partition: WritablePartition<'a>,
     leader_epoch: LeaderEpoch,
-    pub(crate) acks: Acks,
+    pub acks: Acks,
     unknown_producer: UnknownProducerPolicy,
     /// The condition of a stream that carries one conditional batch.
     condition: Option<Box<ConditionalAttempt>>,
@@ -53,7 +54,7 @@ pub(crate) struct Appender<'a> {
 }
 
 /// The kind of batches on a produce stream.
-pub(crate) enum StreamMode {
+pub enum StreamMode {
     Plain,
     /// One batch with this condition.
     Conditional(Box<ConditionalAttempt>),
@@ -62,15 +63,15 @@ pub(crate) enum StreamMode {
 }
 
 /// A batch that passed [`check_batch`], and the memory that it occupies.
-pub(crate) struct Batch {
-    pub(crate) header: BatchHeader,
-    pub(crate) bytes: BytesMut,
-    pub(crate) permit: Permit,
-    pub(crate) keys: KeyWatch,
+pub struct Batch {
+    pub header: BatchHeader,
+    pub bytes: BytesMut,
+    pub permit: Permit,
+    pub keys: KeyWatch,
 }
 
 /// Opens a produce stream. Fails if the caller may not produce to the partition, or [`admit`] fails.
-pub(crate) fn open_stream<'a>(
+pub fn open_stream<'a>(
     caller: &'a Caller,
     to: &ProduceHeader,
     mode: StreamMode,
@@ -118,7 +119,7 @@ pub(crate) fn open_stream<'a>(
 }
 
 /// Fails unless the caller may write under the transactional id. Every batch of a transaction needs this permission.
-pub(crate) fn authorize_transaction(caller: &Caller, transactional_id: &str) -> Result<(), RequestError> {
+pub fn authorize_transaction(caller: &Caller, transactional_id: &str) -> Result<(), RequestError> {
     access::authorize(caller, Operation::Write, Resource::TransactionalId(transactional_id))
         .map_err(|error| RequestError::of_transaction(TransactionErrorKind::NotAuthorized, error.message))
 }
@@ -126,7 +127,7 @@ pub(crate) fn authorize_transaction(caller: &Caller, transactional_id: &str) -> 
 /// Asks the coordinator, in one request, to confirm the transaction for all these partitions.
 ///
 /// Each appender already has its leader epoch, so a confirmation is void after a change of leader.
-pub(crate) async fn enlist(
+pub async fn enlist(
     caller: &Caller,
     sender: TransactionalProducer,
     appenders: Vec<&mut Appender<'_>>,
@@ -145,7 +146,7 @@ pub(crate) async fn enlist(
 
 impl<'a> Appender<'a> {
     /// Appends in the current leader epoch.
-    pub(crate) fn new(
+    pub fn new(
         partition: WritablePartition<'a>,
         acks: Acks,
         unknown_producer: UnknownProducerPolicy,
@@ -170,19 +171,19 @@ impl<'a> Appender<'a> {
     }
 
     /// Whether the stream carries transactions.
-    pub(crate) fn is_transactional(&self) -> bool {
+    pub fn is_transactional(&self) -> bool {
         self.transactional_id.is_some()
     }
 
     /// Whether a transactional batch of this producer needs [`enlist`] first.
-    pub(crate) fn needs_enlisting(&self, producer: ProducerIdentity) -> bool {
+    pub fn needs_enlisting(&self, producer: ProducerIdentity) -> bool {
         self.enlisted.is_none_or(|(enlisted, _)| enlisted != producer)
             && !self.partition.handle.reader().has_open_transaction(producer)
     }
 
     /// Prepares for a stream's batch: checks the permission for the transactional id, and adds the partition unless that is done. Each
     /// transaction of a stream has its own epoch, so one confirmation serves all batches of that epoch.
-    pub(crate) async fn join_transaction(&mut self, header: &BatchHeader) -> Result<(), RequestError> {
+    pub async fn join_transaction(&mut self, header: &BatchHeader) -> Result<(), RequestError> {
         let Some(transactional_id) = &self.transactional_id else { return Ok(()) };
         let caller = self.partition.caller;
         authorize_transaction(caller, transactional_id)?;
@@ -201,13 +202,13 @@ impl<'a> Appender<'a> {
     }
 
     /// Whether the stream ends after one batch, which has a condition.
-    pub(crate) fn is_conditional(&self) -> bool {
+    pub fn is_conditional(&self) -> bool {
         self.condition.is_some()
     }
 
     /// Receives a batch of this length into the broker's produce memory. Fails if the client is gone or too
     /// slow, or no memory becomes free.
-    pub(crate) async fn receive(
+    pub async fn receive(
         &self,
         len: usize,
         from: &mut (impl AsyncRead + Unpin),
@@ -222,7 +223,7 @@ impl<'a> Appender<'a> {
     }
 
     /// Continues the traces of a batch that is about to be appended; `None` while tracing is off.
-    pub(crate) fn start_trace(&self, batch: &Batch) -> Option<Box<AppendTrace>> {
+    pub fn start_trace(&self, batch: &Batch) -> Option<Box<AppendTrace>> {
         let tracer = self.partition.caller.context.features.tracer.as_ref()?;
         let id = self.partition.id();
         let image = self.partition.caller.image();
@@ -232,12 +233,12 @@ impl<'a> Appender<'a> {
     }
 
     /// Prepares the check of a batch's keys, which its validation runs.
-    pub(crate) fn watch_keys(&self) -> KeyWatch {
+    pub fn watch_keys(&self) -> KeyWatch {
         self.partition.caller.context.features.key_layouts.watch(self.partition.id())
     }
 
     /// Stores that a validated batch rules out a hash, if it does. Call it before [`Appender::append`].
-    pub(crate) async fn store_key_layout(&self, batch: &Batch) -> Result<(), RequestError> {
+    pub async fn store_key_layout(&self, batch: &Batch) -> Result<(), RequestError> {
         if !batch.keys.changes_layout() {
             return Ok(());
         }
@@ -261,7 +262,7 @@ impl<'a> Appender<'a> {
     }
 
     /// Orders a batch with new ids against the senders of those ids to other partitions. Call it after [`Appender::store_key_layout`].
-    pub(crate) async fn admit_ids(&mut self, batch: Batch) -> Result<Batch, RequestError> {
+    pub async fn admit_ids(&mut self, batch: Batch) -> Result<Batch, RequestError> {
         let Some(ids) = self.ids.take() else { return Ok(batch) };
         // Boxed, to keep the futures of other producers small.
         let token = Box::pin(ids.admit(batch.header, &batch.bytes, batch.keys.changes_layout())).await?;
@@ -269,7 +270,7 @@ impl<'a> Appender<'a> {
     }
 
     /// Returns once the batch is in the shard's queue. The shard sends the result to `reply`.
-    pub(crate) async fn append(&self, batch: Batch, reply: Reply) -> Result<(), RequestError> {
+    pub async fn append(&self, batch: Batch, reply: Reply) -> Result<(), RequestError> {
         // With acks=all, a leader that was replaced cannot commit the batch anyway.
         if self.acks != Acks::All && leadership::is_cut_off(self.partition.caller, self.partition.handle.id())
         {
@@ -306,7 +307,7 @@ impl<'a> Appender<'a> {
 }
 
 /// Rejects a batch length that is shorter than a header or above the topic's limit.
-pub(crate) fn check_batch_len(len: usize, message_bytes_max: usize) -> Result<(), RequestError> {
+pub fn check_batch_len(len: usize, message_bytes_max: usize) -> Result<(), RequestError> {
     if len < HEADER_LEN {
         return Err(RequestError::new(ErrorCode::InvalidBatch, BatchError::Length(len as i64).to_string()));
     }
@@ -320,7 +321,7 @@ pub(crate) fn check_batch_len(len: usize, message_bytes_max: usize) -> Result<()
 
 /// Checks the header and CRC of a client's batch, for both protocols. The caller's
 /// [`Validator`](super::validation::Validator) checks the records.
-pub(crate) fn check_batch(batch: &[u8]) -> Result<(BatchHeader, Option<Numbering>), HeaderError> {
+pub fn check_batch(batch: &[u8]) -> Result<(BatchHeader, Option<Numbering>), HeaderError> {
     let header = BatchHeader::check(batch)?;
     let numbering = header.numbering()?;
     let rejected = if header.is_control {
@@ -337,7 +338,7 @@ pub(crate) fn check_batch(batch: &[u8]) -> Result<(BatchHeader, Option<Numbering
 
 /// Why [`check_batch`] rejects a batch.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum HeaderError {
+pub enum HeaderError {
     #[error(transparent)]
     Batch(#[from] BatchError),
     #[error("{0}")]

@@ -7,12 +7,12 @@ use super::access::{self, Operation, Resource};
 use super::caller::Caller;
 
 /// Returns a new producer id. Needs no permission.
-pub(crate) async fn next_id(caller: &Caller) -> Result<ProducerId, RequestError> {
+pub async fn next_id(caller: &Caller) -> Result<ProducerId, RequestError> {
     caller.context.features.producer_ids.allocate().await
 }
 
 /// As [`next_id`], but only for a caller that may produce to some topic or has IdempotentWrite, as Kafka requires.
-pub(crate) async fn next_id_if_producer(caller: &Caller) -> Result<ProducerId, RequestError> {
+pub async fn next_id_if_producer(caller: &Caller) -> Result<ProducerId, RequestError> {
     match is_producer(caller)
         || access::authorize(caller, Operation::IdempotentWrite, Resource::Cluster).is_ok()
     {
@@ -22,6 +22,6 @@ pub(crate) async fn next_id_if_producer(caller: &Caller) -> Result<ProducerId, R
 }
 
 /// Whether the caller may produce to at least one topic.
-pub(crate) fn is_producer(caller: &Caller) -> bool {
+pub fn is_producer(caller: &Caller) -> bool {
     caller.image().acls().may_write_some_topic(caller.requester())
 }

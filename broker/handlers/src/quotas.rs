@@ -12,7 +12,7 @@ use super::caller::Caller;
 use super::{bulk, topics};
 
 /// Makes all changes, or none.
-pub(crate) async fn change(caller: &Caller, changes: Vec<QuotaChange>) -> Result<()> {
+pub async fn change(caller: &Caller, changes: Vec<QuotaChange>) -> Result<()> {
     check_may_change(caller)?;
     bulk::propose(caller, changes.len(), Request::ChangeQuotas(changes.clone())).await?;
     for QuotaChange { entity, set, unset, .. } in changes {
@@ -23,24 +23,24 @@ pub(crate) async fn change(caller: &Caller, changes: Vec<QuotaChange>) -> Result
 }
 
 /// Returns the error that [`change`] would return, and changes nothing.
-pub(crate) fn validate(caller: &Caller, changes: Vec<QuotaChange>) -> Result<()> {
+pub fn validate(caller: &Caller, changes: Vec<QuotaChange>) -> Result<()> {
     check_may_change(caller)?;
     topics::decide_on_copy(&caller.context, Request::ChangeQuotas(changes)).map(drop)
 }
 
-pub(crate) fn list(caller: &Caller) -> Result<Arc<Quotas>> {
+pub fn list(caller: &Caller) -> Result<Arc<Quotas>> {
     check_may_list(caller).map(|()| Arc::clone(caller.image().quotas()))
 }
 
 /// Returns the metadata to a caller that may see the quotas of this user. Every client may see its own.
-pub(crate) fn image_for(caller: &Caller, user: &str) -> Result<Arc<Image>> {
+pub fn image_for(caller: &Caller, user: &str) -> Result<Arc<Image>> {
     if user != caller.principal {
         check_may_list(caller)?;
     }
     Ok(caller.image())
 }
 
-pub(crate) fn check_may_change(caller: &Caller) -> Result<()> {
+pub fn check_may_change(caller: &Caller) -> Result<()> {
     access::authorize(caller, Operation::AlterConfigs, Resource::Cluster)
 }
 

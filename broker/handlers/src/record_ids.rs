@@ -58,7 +58,7 @@ fn keys_of(caller: &Caller, partition: TopicPartition) -> Option<Arc<TopicKeys>>
 }
 
 /// Returns for each id the offset of its first record. The permission to produce suffices, because a conflict reveals the same offsets.
-pub(crate) async fn find(
+pub async fn find(
     caller: &Caller,
     partition: TopicPartition,
     client_epoch: LeaderEpoch,

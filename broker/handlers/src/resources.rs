@@ -6,6 +6,10 @@ use quire_base::tasks::blocking;
 use quire_engine::controller::Image;
 use quire_engine::controller::brokers::usage::DiskSpace;
 use quire_host::clock::Clock;
+use quire_node::findings::{Finding, Reporter, RoundedDuration};
+use quire_node::health_checks::Check;
+use quire_node::process;
+use quire_node::tls::expiry::{CertificateRole, Expiries};
 use quire_protocol::{BrokerId, Timestamp, command, limits, sentence};
 use quire_shard::WriteBlocker;
 
@@ -13,22 +17,18 @@ use super::addresses;
 use super::context::Context;
 use super::holes::hole_findings;
 use super::timestamps::refusal_finding;
-use crate::findings::{Finding, Reporter, RoundedDuration};
-use crate::health_checks::Check;
-use crate::process;
-use crate::tls::expiry::{CertificateRole, Expiries};
 
 /// The maximum number of users that one health warning names.
 const REPORTED_USERS_MAX: usize = 5;
 
 /// Returns the space on the data directory's file system.
-pub(crate) async fn disk_space(context: &Context) -> Option<DiskSpace> {
+pub async fn disk_space(context: &Context) -> Option<DiskSpace> {
     let dir = context.settings.broker.data_dir.clone();
     blocking(move || process::disk_space(&dir)).await
 }
 
 /// Updates this broker's findings. The controller also reports for the whole cluster.
-pub(crate) fn update_findings(context: &Context, disk: Option<DiskSpace>) {
+pub fn update_findings(context: &Context, disk: Option<DiskSpace>) {
     let broker = context.identity.broker;
     let image = context.metadata.image();
     let now = context.clock.now().wall;
@@ -63,7 +63,7 @@ pub(crate) fn update_findings(context: &Context, disk: Option<DiskSpace>) {
 }
 
 /// Returns when each user's certificate expires. Omits users with a password, because they may never use their certificate.
-pub(crate) fn user_expiries(image: &Image) -> Vec<(Timestamp, &str)> {
+pub fn user_expiries(image: &Image) -> Vec<(Timestamp, &str)> {
     let users = image.logins().users().filter(|user| user.password.is_none());
     users.filter_map(|user| Some((user.expires_at?, &*user.name))).collect()
 }

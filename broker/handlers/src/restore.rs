@@ -1,19 +1,19 @@
 //! Restores a lost cluster or one topic from the archive, for administrators.
 
 use quire_engine::controller::Request;
+use quire_node::config::BucketUrl;
 use quire_protocol::ErrorCode;
+use quire_services::archive::restore::{RestoreOptions, RestoreProgress};
+use quire_services::audit::Event;
 use quire_shard::error::{RequestError, Result};
 
 use super::access::{self, Operation, Resource};
 use super::audit::PendingChange;
 use super::caller::Caller;
 use super::topics;
-use crate::archive::restore::{RestoreOptions, RestoreProgress};
-use crate::audit::Event;
-use crate::config::BucketUrl;
 
 /// Starts the restore, or returns its progress. `url` is only compared, so no request points the broker at a new address.
-pub(crate) async fn restore(caller: &Caller, url: &str, options: RestoreOptions) -> Result<RestoreProgress> {
+pub async fn restore(caller: &Caller, url: &str, options: RestoreOptions) -> Result<RestoreProgress> {
     access::authorize(caller, Operation::Alter, Resource::Cluster)?;
     if let (Some(topic), Some(_)) = (&options.topic, &options.new_name) {
         // The permissions on the new name give access to the records.

@@ -21,16 +21,16 @@ use super::{audit, users};
 const NOTE_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// A restore point for one caller.
-pub(crate) struct ServedPoint {
-    pub(crate) point: SourcePoint,
+pub struct ServedPoint {
+    pub point: SourcePoint,
     /// Whether it lacks groups that the caller may not describe.
-    pub(crate) has_hidden_groups: bool,
+    pub has_hidden_groups: bool,
     /// The public ids of the topics in its links that were not requested.
-    pub(crate) linked_topics: BTreeMap<String, TopicId>,
+    pub linked_topics: BTreeMap<String, TopicId>,
 }
 
 /// Returns a restore point of these topics.
-pub(crate) async fn restore_point(caller: &Caller, topics: BTreeSet<TopicId>) -> Result<ServedPoint> {
+pub async fn restore_point(caller: &Caller, topics: BTreeSet<TopicId>) -> Result<ServedPoint> {
     let image = caller.image();
     let (readable, others): (BTreeSet<_>, _) = topics
         .into_iter()
@@ -56,7 +56,7 @@ pub(crate) async fn restore_point(caller: &Caller, topics: BTreeSet<TopicId>) ->
 }
 
 /// Notes that a standby copies these topics.
-pub(crate) async fn note_copies(caller: &Caller, standby_id: &str, mut topics: BTreeSet<TopicId>) {
+pub async fn note_copies(caller: &Caller, standby_id: &str, mut topics: BTreeSet<TopicId>) {
     let image = caller.image();
     topics.retain(|id| image.topic(image.translate_id(*id)).is_some_and(|topic| may_read(caller, topic)));
     let client = format!("{} at {}", caller.principal, caller.host);
@@ -69,7 +69,7 @@ pub(crate) async fn note_copies(caller: &Caller, standby_id: &str, mut topics: B
 }
 
 /// Reports which of a standby's topics were deleted, and what became of the topics that were copied from that cluster.
-pub(crate) fn topic_report(caller: &Caller, standby_id: &str, copied: &BTreeSet<TopicId>) -> TopicReport {
+pub fn topic_report(caller: &Caller, standby_id: &str, copied: &BTreeSet<TopicId>) -> TopicReport {
     let image = caller.image();
     let is_readable =
         |name: &str| access::is_allowed(&image, caller.requester(), Operation::Read, Resource::Topic(name));
@@ -119,7 +119,7 @@ pub(crate) fn topic_report(caller: &Caller, standby_id: &str, copied: &BTreeSet<
 }
 
 /// Describes how far these topics were copied, if they are or were mirrors.
-pub(crate) fn promotions(caller: &Caller, topics: BTreeSet<TopicId>) -> Vec<Promotion> {
+pub fn promotions(caller: &Caller, topics: BTreeSet<TopicId>) -> Vec<Promotion> {
     let image = caller.image();
     let readable = topics
         .into_iter()
@@ -129,7 +129,7 @@ pub(crate) fn promotions(caller: &Caller, topics: BTreeSet<TopicId>) -> Vec<Prom
 }
 
 /// Returns the user who has a group's records copied into dead letters, and the names of the group's automatic settings.
-pub(crate) fn group_notes(caller: &Caller, group: &str) -> Result<(String, Vec<String>)> {
+pub fn group_notes(caller: &Caller, group: &str) -> Result<(String, Vec<String>)> {
     access::authorize(caller, Operation::DescribeConfigs, Resource::Group(group))?;
     let image = caller.image();
     let automatic = image.automatic_settings(group).map(str::to_owned).collect();
@@ -137,7 +137,7 @@ pub(crate) fn group_notes(caller: &Caller, group: &str) -> Result<(String, Vec<S
 }
 
 /// Returns whether each user of a page is revoked, and the start of the next page.
-pub(crate) fn list_users(caller: &Caller, first: &str) -> Result<(BTreeMap<String, bool>, Option<String>)> {
+pub fn list_users(caller: &Caller, first: &str) -> Result<(BTreeMap<String, bool>, Option<String>)> {
     let logins = users::list(caller)?;
     let mut rest = logins.users_from(first).filter(|user| *user.name != *Acl::ADMINISTRATOR);
     let page = rest

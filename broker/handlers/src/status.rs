@@ -4,11 +4,14 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use quire_cluster::raft::progress::QuorumProgress;
 use quire_engine::controller::brokers::rolling;
 use quire_engine::controller::brokers::usage::DiskSpace;
 use quire_engine::controller::image::Image;
 use quire_engine::controller::image::events::Event;
 use quire_host::metadata_log::Quorum;
+use quire_node::findings::Finding;
+use quire_node::health_checks::Check;
 use quire_protocol::advice::Sentence;
 use quire_protocol::topic_config::Sync;
 use quire_protocol::{BrokerId, CollectBTree, PartitionIndex, TopicPartition, command, sentence};
@@ -21,57 +24,54 @@ use super::group_gaps::losses::{self, LossFinding};
 use super::outages;
 use super::share::refused_copies;
 use super::{findings, resources};
-use crate::findings::Finding;
-use crate::health_checks::Check;
-use crate::raft::progress::QuorumProgress;
 
 /// The state of the cluster, and this broker's own problems.
-pub(crate) struct Status {
-    pub(crate) image: Arc<Image>,
-    pub(crate) quorum: Quorum,
-    pub(crate) counts: PartitionCounts,
+pub struct Status {
+    pub image: Arc<Image>,
+    pub quorum: Quorum,
+    pub counts: PartitionCounts,
     /// The suspect replicas of the topics that the caller may describe.
-    pub(crate) suspects: Vec<SuspectReplica>,
+    pub suspects: Vec<SuspectReplica>,
     /// Counts the suspect replicas of all topics.
-    pub(crate) suspect_count: usize,
+    pub suspect_count: usize,
     /// Why this broker cannot write records.
-    pub(crate) cannot_write: Option<String>,
+    pub cannot_write: Option<String>,
     /// How far this broker's clock is ahead, if it is wrong.
-    pub(crate) clock_ahead_ms: Option<i64>,
-    pub(crate) disk: Option<DiskSpace>,
-    pub(crate) conditions: Vec<Finding>,
-    pub(crate) events: Vec<Event>,
-    pub(crate) losses: Vec<LossFinding>,
+    pub clock_ahead_ms: Option<i64>,
+    pub disk: Option<DiskSpace>,
+    pub conditions: Vec<Finding>,
+    pub events: Vec<Event>,
+    pub losses: Vec<LossFinding>,
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct PartitionCounts {
-    pub(crate) partitions: u32,
-    pub(crate) under_replicated: u32,
-    pub(crate) offline: u32,
-    pub(crate) recovering: u32,
-    pub(crate) reassigning: u32,
+pub struct PartitionCounts {
+    pub partitions: u32,
+    pub under_replicated: u32,
+    pub offline: u32,
+    pub recovering: u32,
+    pub reassigning: u32,
     /// Partitions whose preferred leader is in sync but does not lead.
-    pub(crate) unbalanced: u32,
-    pub(crate) brokers: BTreeMap<BrokerId, BrokerCounts>,
+    pub unbalanced: u32,
+    pub brokers: BTreeMap<BrokerId, BrokerCounts>,
 }
 
 #[derive(Debug, Default, Clone, Copy)]
-pub(crate) struct BrokerCounts {
-    pub(crate) replicas: u32,
-    pub(crate) in_sync: u32,
-    pub(crate) leads: u32,
-    pub(crate) preferred: u32,
+pub struct BrokerCounts {
+    pub replicas: u32,
+    pub in_sync: u32,
+    pub leads: u32,
+    pub preferred: u32,
 }
 
 /// A replica on this broker that may lack acknowledged records.
-pub(crate) struct SuspectReplica {
-    pub(crate) topic: Arc<str>,
-    pub(crate) partition: PartitionIndex,
-    pub(crate) why: Sentence,
+pub struct SuspectReplica {
+    pub topic: Arc<str>,
+    pub partition: PartitionIndex,
+    pub why: Sentence,
 }
 
-pub(crate) async fn status(caller: &Caller) -> Result<Status> {
+pub async fn status(caller: &Caller) -> Result<Status> {
     access::authorize(caller, Operation::Describe, Resource::Cluster)?;
     let context = &caller.context;
     let disk = resources::disk_space(context).await;
@@ -118,13 +118,13 @@ pub(crate) async fn status(caller: &Caller) -> Result<Status> {
 }
 
 /// Returns the voters that this broker reaches and that have a controller.
-pub(crate) async fn live_voters(caller: &Caller) -> Result<Vec<BrokerId>> {
+pub async fn live_voters(caller: &Caller) -> Result<Vec<BrokerId>> {
     access::authorize(caller, Operation::Describe, Resource::Cluster)?;
     Ok(caller.context.features.status.probe_voters().await)
 }
 
 /// Describes the replication of the metadata log, from the active controller's point of view.
-pub(crate) async fn quorum_progress(caller: &Caller) -> Result<QuorumProgress> {
+pub async fn quorum_progress(caller: &Caller) -> Result<QuorumProgress> {
     access::authorize(caller, Operation::Describe, Resource::Cluster)?;
     caller
         .context
@@ -135,13 +135,13 @@ pub(crate) async fn quorum_progress(caller: &Caller) -> Result<QuorumProgress> {
 }
 
 /// Returns the path of the data directory. It is hidden from callers without Describe on the cluster.
-pub(crate) fn data_dir(caller: &Caller) -> Option<PathBuf> {
+pub fn data_dir(caller: &Caller) -> Option<PathBuf> {
     access::is_allowed(&caller.image(), caller.requester(), Operation::Describe, Resource::Cluster)
         .then(|| caller.context.settings.broker.data_dir.clone())
 }
 
 /// Returns any reason why a rolling restart must wait, and warnings about what any stop would interrupt.
-pub(crate) async fn check_safe_to_stop(caller: &Caller) -> Result<(Option<Sentence>, Vec<String>)> {
+pub async fn check_safe_to_stop(caller: &Caller) -> Result<(Option<Sentence>, Vec<String>)> {
     // The answer names topics that Describe on the cluster does not show.
     access::authorize(caller, Operation::Alter, Resource::Cluster)?;
     let Context { features, metadata, .. } = &*caller.context;
@@ -151,7 +151,7 @@ pub(crate) async fn check_safe_to_stop(caller: &Caller) -> Result<(Option<Senten
 
 /// Lists this broker's replicas that may lack acknowledged records, by their own state or by the metadata. A
 /// replica that is in sync again and has no error is complete, and is omitted.
-pub(crate) fn suspect_replicas(context: &Context, image: &Image) -> Vec<SuspectReplica> {
+pub fn suspect_replicas(context: &Context, image: &Image) -> Vec<SuspectReplica> {
     let broker = context.identity.broker;
     let own = context.partitions.suspects().into_iter().collect_set();
     let reported = image.topics().flat_map(|topic| {

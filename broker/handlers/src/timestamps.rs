@@ -4,17 +4,17 @@
 //! A broker cannot detect every wrong clock. Each refusal and the status therefore say how far the timestamp is from the clock.
 
 use quire_host::clock::{ClockSkew, SystemClock};
+use quire_node::findings::Finding;
+use quire_node::health_checks::Check;
 use quire_protocol::batch::{TimestampLimits, ValidationError};
 use quire_protocol::topic_config::{MessageTimestampType, timestamp_limits};
 
 use super::authorized::WritablePartition;
 use super::context::Context;
-use crate::findings::Finding;
-use crate::health_checks::Check;
 
 impl WritablePartition<'_> {
     /// Returns the timestamps that the topic accepts now.
-    pub(crate) fn timestamp_limits(&self) -> TimestampLimits {
+    pub fn timestamp_limits(&self) -> TimestampLimits {
         let image = self.caller.image();
         match image.topic(self.id().topic) {
             Some(topic) if topic.config.timestamp_type == MessageTimestampType::CreateTime => {
@@ -25,7 +25,7 @@ impl WritablePartition<'_> {
     }
 
     /// Returns the error for the producer. A refused timestamp is stored for the status, and the message compares it with the clock.
-    pub(crate) fn on_invalid_records(&self, mut error: ValidationError) -> ValidationError {
+    pub fn on_invalid_records(&self, mut error: ValidationError) -> ValidationError {
         if let ValidationError::Timestamps { first, message, .. } = &mut error {
             let clock = &self.caller.context.clock;
             let difference = describe_difference(clock, clock.on_refused_timestamp(*first));

@@ -49,7 +49,7 @@ pub(super) struct TopicPattern {
 
 /// Why a pattern cannot be used.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum PatternError {
+pub enum PatternError {
     #[error("the pattern is not a regular expression in RE2's syntax: {0}")]
     Syntax(String),
     #[error("the pattern is too long or too complex; simplify it, or subscribe to topics by name")]
@@ -57,7 +57,7 @@ pub(crate) enum PatternError {
 }
 
 /// Returns the items whose name matches a pattern. Outside ASCII, a dot or a class matches one byte of a character.
-pub(crate) async fn select_matching<T: Send + 'static>(
+pub async fn select_matching<T: Send + 'static>(
     caller: &Caller,
     source: &str,
     items: Vec<T>,

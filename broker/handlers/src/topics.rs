@@ -22,7 +22,7 @@ use super::internal_topics::{self, TopicChange};
 const OPEN_WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// Returns the topic that the caller wants to change, if it exists. Fails if the caller may not perform the operation on this name.
-pub(crate) fn find_for_admin(
+pub fn find_for_admin(
     caller: &Caller,
     operation: Operation,
     name: &str,
@@ -32,12 +32,12 @@ pub(crate) fn find_for_admin(
 }
 
 /// Creates a topic; returns when its partitions can be used.
-pub(crate) async fn create(caller: &Caller, topic: CreateTopic) -> Result<Arc<Topic>, RequestError> {
+pub async fn create(caller: &Caller, topic: CreateTopic) -> Result<Arc<Topic>, RequestError> {
     create_with_replicas(caller, topic, None).await
 }
 
 /// As [`create`], with the replicas of each partition if the caller chose them.
-pub(crate) async fn create_with_replicas(
+pub async fn create_with_replicas(
     caller: &Caller,
     topic: CreateTopic,
     chosen: Option<Vec<Vec<BrokerId>>>,
@@ -65,20 +65,20 @@ pub(crate) async fn create_with_replicas(
 }
 
 /// Alters a topic; returns when new partitions can be used.
-pub(crate) async fn alter(caller: &Caller, alter: AlterTopic) -> Result<Arc<Topic>, RequestError> {
+pub async fn alter(caller: &Caller, alter: AlterTopic) -> Result<Arc<Topic>, RequestError> {
     check_alteration(caller, &alter)?;
     let alter = with_disk_report(caller, alter).await?;
     propose_and_open(caller, Request::AlterTopic(alter)).await
 }
 
 /// Returns the topic as [`alter`] would leave it.
-pub(crate) async fn preview_alter(caller: &Caller, alter: AlterTopic) -> Result<Arc<Topic>, RequestError> {
+pub async fn preview_alter(caller: &Caller, alter: AlterTopic) -> Result<Arc<Topic>, RequestError> {
     check_alteration(caller, &alter)?;
     dry_run(caller, Request::AlterTopic(with_disk_report(caller, alter).await?))
 }
 
 /// Raises a topic's partition count to `partitions`, with the new partitions' replicas if given.
-pub(crate) async fn add_partitions(
+pub async fn add_partitions(
     caller: &Caller,
     name: &str,
     partitions: u32,

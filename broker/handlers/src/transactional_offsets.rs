@@ -18,7 +18,7 @@ use super::{produce, transactions};
 
 /// Why a commit failed as a whole.
 #[derive(Debug)]
-pub(crate) enum CommitError {
+pub enum CommitError {
     /// The caller may not use the transactional id, or the transaction coordinator did not confirm the transaction.
     Transaction(RequestError),
     /// The caller may not commit for the group.
@@ -28,14 +28,14 @@ pub(crate) enum CommitError {
 }
 
 /// A commit whose transactional id and group the caller may use.
-pub(crate) struct AuthorizedCommit<'a> {
+pub struct AuthorizedCommit<'a> {
     caller: &'a Caller,
     group: AuthorizedGroup<'a>,
     sender: TransactionalProducer,
 }
 
 /// Stores offsets that take effect if the transaction commits. This broker must be the group's coordinator.
-pub(crate) async fn commit(
+pub async fn commit(
     caller: &Caller,
     sender: TransactionalProducer,
     enlistment: Enlistment,
@@ -49,7 +49,7 @@ pub(crate) async fn commit(
 }
 
 impl<'a> AuthorizedCommit<'a> {
-    pub(crate) fn authorize(
+    pub fn authorize(
         caller: &'a Caller,
         sender: TransactionalProducer,
         action: GroupAction,
@@ -62,7 +62,7 @@ impl<'a> AuthorizedCommit<'a> {
     }
 
     /// Sends the commit of the authorized group. The caller must be allowed to consume its topics.
-    pub(crate) async fn send(
+    pub async fn send(
         self,
         enlistment: Enlistment,
         commit: Commit,

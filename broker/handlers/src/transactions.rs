@@ -7,24 +7,24 @@ use quire_engine::transaction::request::{
     Enlistment, Participant, Request, Response, TransactionDescription, TransactionFilter,
     TransactionProtocol, TransactionalProducer,
 };
+use quire_peers::coordinator::{CoordinatorLocation, topic};
 use quire_protocol::batch::ProducerIdentity;
 use quire_protocol::topic_config::Sync;
 use quire_protocol::transaction::{TransactionErrorKind, TransactionNumber, TransactionOutcome};
 use quire_protocol::{
     BrokerId, ErrorCode, ProducerEpoch, TRANSACTIONS_TOPIC, TopicPartition, is_internal_topic, limits,
 };
+use quire_services::audit::Event;
+use quire_services::transactions::unexpected_response;
 use quire_shard::error::{RequestError, Result};
 
 use super::access::{self, GroupAction, Operation, Resource};
 use super::audit::PendingChange;
 use super::caller::Caller;
 use super::producer_ids;
-use crate::audit::Event;
-use crate::coordinator::{CoordinatorLocation, topic};
-use crate::transactions::unexpected_response;
 
 /// Returns the coordinator of a transactional id. The first call of a producer creates the coordinators' topic.
-pub(crate) async fn find_coordinator(caller: &Caller, transactional_id: &str) -> Result<CoordinatorLocation> {
+pub async fn find_coordinator(caller: &Caller, transactional_id: &str) -> Result<CoordinatorLocation> {
     let resource = Resource::TransactionalId(transactional_id);
     if !access::is_allowed(&caller.image(), caller.requester(), Operation::Describe, resource) {
         // The refusal names the permission that a producer needs.
@@ -37,7 +37,7 @@ pub(crate) async fn find_coordinator(caller: &Caller, transactional_id: &str) ->
 
 /// Returns the coordinator's broker for a client that may be a producer or an operator. Until the coordinators' topic exists, that is
 /// this broker: a producer's next request creates the topic, and an operator's does not.
-pub(crate) async fn find_broker(caller: &Caller, transactional_id: &str) -> Result<BrokerId> {
+pub async fn find_broker(caller: &Caller, transactional_id: &str) -> Result<BrokerId> {
     authorize(caller, Operation::Describe, transactional_id)?;
     if caller.image().topic_named(TRANSACTIONS_TOPIC).is_none() {
         return Ok(caller.context.identity.broker);
@@ -46,22 +46,19 @@ pub(crate) async fn find_broker(caller: &Caller, transactional_id: &str) -> Resu
 }
 
 /// Returns the partition of the internal topic that holds a transactional id, if it has a leader.
-pub(crate) fn partition_of(caller: &Caller, transactional_id: &str) -> Result<TopicPartition> {
+pub fn partition_of(caller: &Caller, transactional_id: &str) -> Result<TopicPartition> {
     caller.context.features.transactions.locate(transactional_id).map(|location| location.partition)
 }
 
 /// Returns the coordinator of a transactional id for an operator, whose request must not create the coordinators' topic.
-pub(crate) fn find_existing_coordinator(
-    caller: &Caller,
-    transactional_id: &str,
-) -> Result<CoordinatorLocation> {
+pub fn find_existing_coordinator(caller: &Caller, transactional_id: &str) -> Result<CoordinatorLocation> {
     authorize(caller, Operation::Describe, transactional_id)?;
     check_coordinators_exist(caller)?;
     caller.context.features.transactions.locate(transactional_id)
 }
 
 /// Gives the transactional id to a new producer. This broker must be the coordinator.
-pub(crate) async fn init(
+pub async fn init(
     caller: &Caller,
     transactional_id: &str,
     timeout: Duration,
@@ -80,7 +77,7 @@ pub(crate) async fn init(
 
 /// Adds participants at the client's request. This broker must be the coordinator. The caller needs the permission to write to each
 /// topic and to commit for each group.
-pub(crate) async fn add(
+pub async fn add(
     caller: &Caller,
     sender: TransactionalProducer,
     participants: Vec<Participant>,
@@ -104,7 +101,7 @@ pub(crate) fn check_participant(caller: &Caller, participant: &Participant) -> R
 
 /// Adds or verifies participants before this broker writes to them, whichever broker is the coordinator. Checks the permission for the
 /// transactional id; that for the participants must have been checked.
-pub(crate) async fn enlist(
+pub async fn enlist(
     caller: &Caller,
     sender: TransactionalProducer,
     participants: Vec<Participant>,
@@ -120,7 +117,7 @@ pub(crate) async fn enlist(
 }
 
 /// Commits or aborts, and returns the identity for the next transaction. This broker must be the coordinator.
-pub(crate) async fn end(
+pub async fn end(
     caller: &Caller,
     sender: TransactionalProducer,
     outcome: TransactionOutcome,
@@ -138,7 +135,7 @@ pub(crate) async fn end(
 }
 
 /// Aborts the open transaction of a transactional id, and fences its producer. This broker must be the coordinator.
-pub(crate) async fn abort(caller: &Caller, transactional_id: &str) -> Result<()> {
+pub async fn abort(caller: &Caller, transactional_id: &str) -> Result<()> {
     authorize(caller, Operation::Write, transactional_id)?;
     let change = PendingChange::begin(caller, || Event::change("transaction.abort").on(transactional_id));
     let request = Request::Abort { transactional_id: transactional_id.into() };
@@ -153,7 +150,7 @@ pub(crate) async fn abort(caller: &Caller, transactional_id: &str) -> Result<()>
 }
 
 /// Describes a transactional id, with the participants that the caller may describe. This broker must be the coordinator.
-pub(crate) async fn describe(caller: &Caller, transactional_id: &str) -> Result<TransactionDescription> {
+pub async fn describe(caller: &Caller, transactional_id: &str) -> Result<TransactionDescription> {
     authorize(caller, Operation::Describe, transactional_id)?;
     check_coordinators_exist(caller)?;
     let request = Request::Describe { transactional_id: transactional_id.into() };
@@ -180,7 +177,7 @@ pub(crate) async fn describe(caller: &Caller, transactional_id: &str) -> Result<
 }
 
 /// Lists the transactional ids that this broker coordinates and the caller may describe. Fails if a coordinator is not ready.
-pub(crate) async fn list(caller: &Caller, filter: TransactionFilter) -> Result<Vec<TransactionDescription>> {
+pub async fn list(caller: &Caller, filter: TransactionFilter) -> Result<Vec<TransactionDescription>> {
     let mut listed = caller.context.features.transactions.list(&caller.principal, &filter).await?;
     let image = caller.image();
     listed.retain(|it| {
@@ -221,7 +218,7 @@ async fn admit_producer(caller: &Caller, transactional_id: &str) -> Result<()> {
 }
 
 /// Fails unless the caller may perform the operation on the transactional id, and the id is valid.
-pub(crate) fn authorize(caller: &Caller, operation: Operation, transactional_id: &str) -> Result<()> {
+pub fn authorize(caller: &Caller, operation: Operation, transactional_id: &str) -> Result<()> {
     // The length comes first, because a refusal quotes the id.
     if transactional_id.len() > limits::TRANSACTIONAL_ID_BYTES_MAX {
         return Err(TransactionError::InvalidId.into());

@@ -8,7 +8,9 @@ use std::time::Duration;
 use quire_base::tasks::join_all;
 use quire_engine::controller;
 use quire_host::metadata_log::ProposeError;
+use quire_peers::replication::log_starts::wait_for_log_starts;
 use quire_protocol::{ErrorCode, Offset, PartitionIndex, TopicId, TopicPartition, limits};
+use quire_services::audit::Event;
 use quire_shard::PartitionHandle;
 use quire_shard::error::{RequestError, Result};
 use tokio::time::{Instant, timeout};
@@ -18,31 +20,29 @@ use super::audit::{self, PendingChange};
 use super::caller::Caller;
 use super::internal_topics::{self, TopicChange};
 use super::{leadership, mirrors, offsets};
-use crate::audit::Event;
-use crate::replication::log_starts::wait_for_log_starts;
 
 /// The longest wait for the leader's log, and again for the followers.
 const WAIT_TIME_MAX: Duration = Duration::from_secs(limits::MESSAGE_TIME_MAX.as_secs() / 2);
 
 /// Which records to delete.
-pub(crate) struct TrimRequest {
-    pub(crate) topic: TopicId,
-    pub(crate) before: Vec<(PartitionIndex, TrimPoint)>,
-    pub(crate) validate_only: bool,
+pub struct TrimRequest {
+    pub topic: TopicId,
+    pub before: Vec<(PartitionIndex, TrimPoint)>,
+    pub validate_only: bool,
     /// How long to wait until the in-sync followers have deleted the records too; `None` does not wait.
-    pub(crate) follower_timeout: Option<Duration>,
+    pub follower_timeout: Option<Duration>,
 }
 
 /// The first record to keep.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum TrimPoint {
+pub enum TrimPoint {
     Offset(Offset),
     HighWatermark,
 }
 
 /// Returns the new log starts after the deletion; partitions fail independently. With `validate_only`
 /// nothing is deleted. Fails if the topic is unknown or internal, or the caller may not delete it.
-pub(crate) async fn trim(caller: &Caller, request: TrimRequest) -> Result<Vec<Result<Offset, RequestError>>> {
+pub async fn trim(caller: &Caller, request: TrimRequest) -> Result<Vec<Result<Offset, RequestError>>> {
     let topic = request.topic;
     let image = caller.image();
     let Some(known) = image.topic(topic) else {

@@ -11,6 +11,8 @@ use quire_engine::controller::image::logins::{
     IssuedCertificate, LoginRequest, Logins, ScramCredential, ScramMechanism, Series, UserChange,
 };
 use quire_kafka::password;
+use quire_node::tls::authority::{PublicKey, Subject};
+use quire_peers::certificates::{SignedCert, signing_failure};
 use quire_protocol::limits;
 use quire_shard::error::{RequestError, Result};
 
@@ -18,31 +20,29 @@ use super::access::{self, Operation, Resource};
 use super::acl;
 use super::audit::PendingChange;
 use super::caller::Caller;
-use crate::tls::authority::{PublicKey, Subject};
-use crate::tls::live::SignedCert;
 
 /// A password that the client has salted for one mechanism.
-pub(crate) struct SaltedPassword<'a> {
-    pub(crate) mechanism: ScramMechanism,
-    pub(crate) salt: &'a [u8],
-    pub(crate) iterations: u32,
-    pub(crate) salted: &'a [u8],
+pub struct SaltedPassword<'a> {
+    pub mechanism: ScramMechanism,
+    pub salt: &'a [u8],
+    pub iterations: u32,
+    pub salted: &'a [u8],
 }
 
-pub(crate) async fn create(caller: &Caller, name: &str, key: &[u8]) -> Result<SignedCert> {
+pub async fn create(caller: &Caller, name: &str, key: &[u8]) -> Result<SignedCert> {
     let (signed, issued) = sign_certificate(caller, name, new_certificate_series(), key).await?;
     update_user(caller, name, UserChange::Create(issued), "user created").await.map(|()| signed)
 }
 
 /// Signs a certificate for another key of a user. Its other certificates stay valid.
-pub(crate) async fn certify_key(caller: &Caller, name: &str, key: &[u8]) -> Result<SignedCert> {
+pub async fn certify_key(caller: &Caller, name: &str, key: &[u8]) -> Result<SignedCert> {
     let series = caller.image().logins().series(name);
     let (signed, issued) = sign_certificate(caller, name, series, key).await?;
     update_user(caller, name, UserChange::Certify(issued), "certificate signed").await.map(|()| signed)
 }
 
 /// Sets a password. The current one stays valid for `keep_old`, or else ends at once.
-pub(crate) async fn set_password(
+pub async fn set_password(
     caller: &Caller,
     name: &str,
     password: String,
@@ -82,7 +82,7 @@ pub(crate) async fn set_password(
 }
 
 /// Whether a user has this password for every mechanism. Only a caller that could replace the password may ask.
-pub(crate) async fn is_password(caller: &Caller, name: &str, given: String) -> Result<bool> {
+pub async fn is_password(caller: &Caller, name: &str, given: String) -> Result<bool> {
     access::authorize(caller, Operation::Alter, Resource::Cluster)?;
     let Some(user) = caller.image().logins().user(name).cloned() else { return Ok(false) };
     let matches = move |mechanism| {
@@ -92,7 +92,7 @@ pub(crate) async fn is_password(caller: &Caller, name: &str, given: String) -> R
 }
 
 /// Sets the credential of one mechanism, and creates the user if it does not exist.
-pub(crate) async fn set_credential(caller: &Caller, name: &str, given: SaltedPassword<'_>) -> Result<()> {
+pub async fn set_credential(caller: &Caller, name: &str, given: SaltedPassword<'_>) -> Result<()> {
     authorize_credential_change(caller)?;
     let SaltedPassword { mechanism, salt, iterations, salted } = given;
     let min = limits::SCRAM_ITERATIONS_MIN;
@@ -112,37 +112,37 @@ pub(crate) async fn set_credential(caller: &Caller, name: &str, given: SaltedPas
     update_user(caller, name, change, "SCRAM credential set").await
 }
 
-pub(crate) async fn delete_credential(caller: &Caller, name: &str, mechanism: ScramMechanism) -> Result<()> {
+pub async fn delete_credential(caller: &Caller, name: &str, mechanism: ScramMechanism) -> Result<()> {
     update_user(caller, name, UserChange::DeleteCredential(mechanism), "SCRAM credential deleted").await
 }
 
 /// Fails unless the caller may change the credentials of users.
-pub(crate) fn authorize_credential_change(caller: &Caller) -> Result<()> {
+pub fn authorize_credential_change(caller: &Caller) -> Result<()> {
     access::authorize(caller, Operation::Alter, Resource::Cluster)
 }
 
 /// Invalidates a user's certificates and password.
-pub(crate) async fn revoke(caller: &Caller, name: &str) -> Result<()> {
+pub async fn revoke(caller: &Caller, name: &str) -> Result<()> {
     update_user(caller, name, UserChange::Revoke(new_certificate_series()), "user revoked").await
 }
 
 /// Like [`revoke`], but also refuses a name that only tokens or outside certificates have.
-pub(crate) async fn revoke_principal(caller: &Caller, name: &str) -> Result<()> {
+pub async fn revoke_principal(caller: &Caller, name: &str) -> Result<()> {
     update_user(caller, name, UserChange::RevokePrincipal(new_certificate_series()), "principal revoked")
         .await
 }
 
 /// Keeps a name for a user that is not created yet.
-pub(crate) async fn reserve(caller: &Caller, name: &str) -> Result<()> {
+pub async fn reserve(caller: &Caller, name: &str) -> Result<()> {
     update_user(caller, name, UserChange::Reserve(new_certificate_series()), "name reserved").await
 }
 
-pub(crate) async fn delete(caller: &Caller, name: &str) -> Result<()> {
+pub async fn delete(caller: &Caller, name: &str) -> Result<()> {
     acl::remove_excess_grants(caller, name).await?;
     update_user(caller, name, UserChange::Delete, "user deleted").await
 }
 
-pub(crate) fn list(caller: &Caller) -> Result<Arc<Logins>> {
+pub fn list(caller: &Caller) -> Result<Arc<Logins>> {
     access::authorize(caller, Operation::Describe, Resource::Cluster)?;
     Ok(Arc::clone(caller.image().logins()))
 }
@@ -158,7 +158,13 @@ async fn sign_certificate(
     access::authorize(caller, Operation::Alter, Resource::Cluster)?;
     let key =
         PublicKey::from_bytes(key).ok_or_else(|| RequestError::invalid("the key is not a point of P-256"))?;
-    let signed = caller.context.features.certificates.sign_client(Subject::client(name, series), key).await?;
+    let signed = caller
+        .context
+        .features
+        .certificates
+        .sign_client(Subject::client(name, series), key)
+        .await
+        .map_err(signing_failure)?;
     let issued = IssuedCertificate { series, expires_at: signed.certificate.expires_at };
     Ok((signed, issued))
 }

@@ -20,7 +20,7 @@ use super::produce::Batch;
 const BATCH_COST_BYTES_MIN: usize = 64 * 1024;
 
 /// The broker's budgets for checking records.
-pub(crate) struct ValidationPool {
+pub struct ValidationPool {
     /// The threads that validate batches of ordinary size.
     threads: Arc<Budget>,
     /// Memory for large batches (bytes).
@@ -28,17 +28,17 @@ pub(crate) struct ValidationPool {
 }
 
 /// One connection's accounts in the pool.
-pub(crate) struct Validator {
+pub struct Validator {
     threads: Account,
     large: Account,
 }
 
 /// A batch whose header passed [`super::produce::check_batch`].
-pub(crate) struct UnvalidatedBatch {
-    pub(crate) batch: Batch,
+pub struct UnvalidatedBatch {
+    pub batch: Batch,
     /// Whether every record must have a key.
-    pub(crate) needs_keys: bool,
-    pub(crate) timestamps: TimestampLimits,
+    pub needs_keys: bool,
+    pub timestamps: TimestampLimits,
 }
 
 /// The batches of one call, in order.
@@ -50,7 +50,7 @@ struct ValidationQueue {
 }
 
 impl ValidationPool {
-    pub(crate) fn new(threads: usize) -> ValidationPool {
+    pub fn new(threads: usize) -> ValidationPool {
         let threads = threads.clamp(limits::VALIDATION_THREADS_MIN, limits::VALIDATION_THREADS_MAX);
         let large = Budget::new(limits::LARGE_VALIDATIONS_MEMORY_BYTES, limits::LARGE_VALIDATION_BYTES);
         ValidationPool { threads: Budget::new(threads, 1), large }
@@ -64,7 +64,7 @@ impl ValidationPool {
 
 impl Validator {
     /// Checks and repairs each batch's records, and returns the results in order. Fails on shutdown.
-    pub(crate) async fn validate(
+    pub async fn validate(
         &self,
         batches: Vec<UnvalidatedBatch>,
     ) -> Result<Vec<Result<Batch, ValidationError>>, RequestError> {

@@ -17,13 +17,13 @@ use kafka_protocol::messages::{
 use kafka_protocol::protocol::StrBytes;
 use quire_engine::controller::check_acl_binding;
 use quire_engine::controller::image::acls::AclFilter;
+use quire_handlers::acl;
 use quire_protocol::acl::{AclBinding, Operation, PatternType, PermissionType, ResourceType};
 use quire_protocol::{CollectBTree, limits};
 
 use super::client::Client;
 use super::errors::{self, Failure, SharedFailure};
 use super::metadata::str_bytes;
-use crate::handlers::acl;
 
 /// In a filter, the number that every resource type, pattern type, operation and permission type matches.
 const ANY: i8 = 1;

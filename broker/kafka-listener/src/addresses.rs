@@ -6,12 +6,12 @@ use kafka_protocol::messages::BrokerId as NodeId;
 use kafka_protocol::protocol::StrBytes;
 use quire_engine::controller::Image;
 use quire_engine::controller::image::KafkaAddress;
+use quire_node::config::{Config, FirstStart, HostPort, KafkaListen, local_connect_address};
 use quire_protocol::{BrokerId, TopicPartition};
 
 use super::client::Client;
 use super::errors;
 use super::metadata::{node_id, str_bytes};
-use crate::config::{Config, FirstStart, HostPort, KafkaListen, local_connect_address};
 
 /// A broker's address as responses list it.
 #[derive(Debug, Clone)]

@@ -7,6 +7,7 @@ use kafka_protocol::messages::InitProducerIdRequest;
 use kafka_protocol::protocol::{Decodable, Encodable};
 use quire_base::budget::Reservation;
 use quire_base::offload::offload;
+use quire_handlers::reading::ColdRead;
 use quire_kafka::Call;
 use quire_kafka::schema::{self, Schema};
 use quire_kafka::standby::StandbyMessage;
@@ -22,7 +23,6 @@ use super::{
     replicas, sasl, schemas, share, standby, topic_partitions, topics, transactions, txn_offset_commit,
     users, versions,
 };
-use crate::handlers::reading::ColdRead;
 
 #[derive(Debug)]
 pub(super) struct Api {

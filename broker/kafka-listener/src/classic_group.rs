@@ -17,14 +17,14 @@ use quire_engine::group::classic::request::{
 };
 use quire_engine::group::records::{Generation, MemberProtocol};
 use quire_engine::group::request::{MemberRef, Request, Response};
+use quire_handlers::consumer_group;
+use quire_handlers::groups::{AuthorizedGroup, GroupAction};
 use quire_protocol::group_name::GroupNameError;
 use quire_protocol::limits;
 
 use super::client::Client;
 use super::errors;
 use super::metadata::str_bytes;
-use crate::handlers::consumer_group;
-use crate::handlers::groups::{AuthorizedGroup, GroupAction};
 
 /// The first JoinGroup version that has each of the features named below.
 const REBALANCE_TIMEOUT_VERSION: i16 = 1;

@@ -8,6 +8,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use quire_base::budget::{Account, Budget};
 use quire_base::log_throttle::LogThrottle;
 use quire_engine::controller::image::KafkaAddress;
+use quire_handlers::caller::Caller;
+use quire_handlers::context::Context;
+use quire_node::config::KafkaListen;
+use quire_node::oauth::Issuer;
+use quire_services::audit::Protocol;
+use quire_services::metrics::KafkaApiMetrics;
 use quire_storage::disk::Disk;
 use tokio::sync::{Mutex, Notify};
 use tokio::time::Instant;
@@ -17,12 +23,6 @@ use super::fetch::state::FetchState;
 use super::produce::rejected_batches::RejectedBatches;
 use super::share::session::{ConnectionSessions, ShareSessions};
 use super::transactions::late_ends::TransactionEnds;
-use crate::audit::Protocol;
-use crate::config::KafkaListen;
-use crate::handlers::caller::Caller;
-use crate::handlers::context::Context;
-use crate::metrics::KafkaApiMetrics;
-use crate::oauth::Issuer;
 
 /// State shared by the connections of one listener.
 pub(super) struct ListenerState {

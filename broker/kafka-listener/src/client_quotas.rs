@@ -12,13 +12,13 @@ use kafka_protocol::messages::{
 use kafka_protocol::protocol::StrBytes;
 use quire_engine::controller::access::quotas::check_change;
 use quire_engine::controller::image::quotas::Quotas;
+use quire_handlers::quotas;
 use quire_protocol::quota::{QuotaChange, QuotaEntity, QuotaName, QuotaValue, QuotaValues};
 use quire_protocol::{CollectBTree, limits};
 
 use super::client::Client;
 use super::errors::{self, Failure, SharedFailure};
 use super::metadata::str_bytes;
-use crate::handlers::quotas;
 
 const MATCH_EXACT: i8 = 0;
 const MATCH_DEFAULT: i8 = 1;

@@ -17,7 +17,10 @@ use std::time::Duration;
 use bytes::{Buf, Bytes};
 use futures_util::FutureExt;
 use quire_base::budget::{Account, StallDetector};
+use quire_handlers::producer_ids::is_producer;
+use quire_node::slots::{BusyGuard, Slot};
 use quire_protocol::limits;
+use quire_services::metrics::{KafkaApiMetrics, Metrics};
 use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -29,9 +32,6 @@ use super::idle::IdlePolicy;
 use super::oauthbearer::TokenSession;
 use super::throttle::ConnectionQuotas;
 use super::{produce, sasl};
-use crate::handlers::producer_ids::is_producer;
-use crate::listeners::slots::{BusyGuard, Slot};
-use crate::metrics::{KafkaApiMetrics, Metrics};
 
 /// The maximum number of buffers in one vectored write, within the kernel's limit.
 const WRITE_BUFFERS_MAX: usize = 256;

@@ -19,6 +19,10 @@ use quire_engine::group::records::{MemberKind, Protocol};
 use quire_engine::group::request::{Heartbeat, HeartbeatResponse, PatternMatches};
 use quire_engine::group::{Assignor, CoordinatorError, Generation, Partitions};
 use quire_engine::group_config::MemberTiming;
+use quire_handlers::consumer_group::{self, HeartbeatError};
+use quire_handlers::describe::topic_by_name;
+use quire_handlers::groups::{self, AuthorizedGroup, GroupAction};
+use quire_handlers::share;
 use quire_protocol::{CollectBTree, TopicId, limits};
 
 use super::client::Client;
@@ -27,10 +31,6 @@ use super::errors::{self, Failure, RequestKind};
 use super::metadata::{str_bytes, topic_uuid};
 use super::operations;
 use super::partitions::topic_partition;
-use crate::handlers::consumer_group::{self, HeartbeatError};
-use crate::handlers::describe::topic_by_name;
-use crate::handlers::groups::{self, AuthorizedGroup, GroupAction};
-use crate::handlers::share;
 
 /// librdkafka uses the interval as the heartbeat's timeout, and then closes the connection with the commits that are in flight.
 const HEARTBEAT_INTERVAL_MIN: Duration = Duration::from_secs(1);

@@ -7,6 +7,9 @@ use kafka_protocol::messages::delete_records_response::{
     DeleteRecordsPartitionResult, DeleteRecordsTopicResult,
 };
 use kafka_protocol::messages::{DeleteRecordsRequest, DeleteRecordsResponse, TopicName};
+use quire_handlers::internal_topics::{self, TopicChange};
+use quire_handlers::topics;
+use quire_handlers::trim::{self, TrimPoint, TrimRequest};
 use quire_protocol::Offset;
 use quire_protocol::acl::Operation;
 use quire_shard::error::RequestError;
@@ -15,9 +18,6 @@ use super::client::Client;
 use super::concurrently::concurrently;
 use super::errors::{self, RequestKind};
 use super::partitions;
-use crate::handlers::internal_topics::{self, TopicChange};
-use crate::handlers::topics;
-use crate::handlers::trim::{self, TrimPoint, TrimRequest};
 
 /// The offset that means the high watermark.
 const HIGH_WATERMARK: i64 = -1;

@@ -6,6 +6,8 @@ use kafka_protocol::messages::elect_leaders_response::{PartitionResult, ReplicaE
 use kafka_protocol::messages::{ElectLeadersRequest, ElectLeadersResponse, TopicName};
 use quire_engine::controller::Image;
 use quire_engine::controller::image::Partition;
+use quire_handlers::cluster;
+use quire_handlers::elections::{self, UncleanScope};
 use quire_protocol::{ErrorCode, TopicPartition};
 
 use super::client::Client;
@@ -13,8 +15,6 @@ use super::concurrently::concurrently;
 use super::errors::{self, Failure};
 use super::metadata::str_bytes;
 use super::partitions::find_in_image;
-use crate::handlers::cluster;
-use crate::handlers::elections::{self, UncleanScope};
 
 const PREFERRED: i8 = 0;
 const UNCLEAN: i8 = 1;

@@ -4,12 +4,12 @@ use kafka_protocol::messages::offset_for_leader_epoch_response::{
     EpochEndOffset, OffsetForLeaderTopicResult,
 };
 use kafka_protocol::messages::{OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse};
+use quire_handlers::offsets::look_up_all;
 use quire_protocol::LeaderEpoch;
 
 use super::client::Client;
 use super::errors::{self, RequestKind};
 use super::partitions;
-use crate::handlers::offsets::look_up_all;
 
 pub(super) async fn epoch_end_offsets(
     client: &Client,

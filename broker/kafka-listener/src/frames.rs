@@ -10,13 +10,13 @@ use std::future::Future;
 
 use bytes::{Buf, BufMut, BytesMut};
 use quire_base::budget::{Account, Reservation, Stalled, Upload, UploadError};
+use quire_handlers::throttle::sanitize_client_id;
 use quire_kafka::schema;
 use quire_protocol::limits;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::time::{Instant, timeout_at};
 
 use super::api::{self, Api};
-use crate::handlers::throttle::sanitize_client_id;
 
 /// Length, API key and version.
 const REQUEST_PREFIX_LEN: usize = 8;

@@ -20,6 +20,7 @@ use quire_engine::group::classic::subscription::CONSUMER_PROTOCOL_TYPE;
 use quire_engine::group::description::{GroupDescription, GroupState, GroupSummary};
 use quire_engine::group::records::{Generation, Phase, Protocol};
 use quire_engine::group::request::{DeleteOffsets, DeleteOutcome, Request, Response};
+use quire_handlers::groups;
 use quire_protocol::{CollectBTree, ErrorCode};
 use quire_shard::error::RequestError;
 
@@ -30,7 +31,6 @@ use super::errors::{self, RequestKind};
 use super::metadata::str_bytes;
 use super::partitions::{self, topic_partition};
 use super::{consumer_group, consumer_protocol, operations};
-use crate::handlers::groups;
 
 /// From this version of ListGroups on, groups have a type, and clients know the states of each type.
 const GROUP_TYPE_VERSION: i16 = 5;

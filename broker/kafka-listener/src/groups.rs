@@ -3,11 +3,11 @@
 use kafka_protocol::messages::find_coordinator_response::Coordinator;
 use kafka_protocol::messages::{FindCoordinatorRequest, FindCoordinatorResponse};
 use kafka_protocol::protocol::StrBytes;
+use quire_handlers::{groups, transactions};
 
 use super::client::Client;
 use super::errors::{self, Failure, RequestKind, TransactionRequest};
 use super::metadata::str_bytes;
-use crate::handlers::{groups, transactions};
 
 /// From this version on, one request can look up several coordinators.
 const BATCH_LOOKUP_VERSION: i16 = 4;

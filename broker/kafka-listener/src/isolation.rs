@@ -9,12 +9,12 @@ use std::time::Duration;
 use kafka_protocol::messages::{
     BrokerId as NodeId, DescribeClusterRequest, DescribeClusterResponse, MetadataRequest, MetadataResponse,
 };
+use quire_handlers::{groups, transactions};
 use quire_protocol::{ErrorCode, TopicPartition};
 use quire_shard::error::RequestError;
 
 use super::client::Client;
 use super::{errors, metadata, partitions};
-use crate::handlers::{groups, transactions};
 
 /// The delay between the first such response and the close. Requests sent meanwhile still get responses.
 const CLOSE_DELAY: Duration = Duration::from_millis(500);

@@ -19,6 +19,7 @@
 //! | `share/` | requests about share groups |
 //! | `writer.rs` | writes responses that carry batches |
 //! | all others | one kind of request each |
+#![forbid(unsafe_code)]
 
 mod acls;
 mod addresses;
@@ -50,7 +51,7 @@ mod oauthbearer;
 mod offset_commit;
 mod offsets;
 mod operations;
-pub(super) mod outcomes;
+pub mod outcomes;
 mod partitions;
 mod produce;
 mod producers;
@@ -79,36 +80,40 @@ use quire_base::budget::Budget;
 use quire_base::log_throttle::LogThrottle;
 use quire_base::threads;
 use quire_engine::controller::image::KafkaAddress;
+use quire_handlers::context::Context;
+use quire_node::config::{Config, KafkaListen};
+use quire_node::descriptors;
+use quire_node::oauth::Issuer;
+use quire_node::slots::Slots;
 use quire_protocol::{CollectBTree, limits};
 use quire_storage::disk::Disk;
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::task::JoinHandle;
 
-use super::slots::Slots;
-use crate::config::{Config, KafkaListen};
-use crate::descriptors;
-use crate::handlers::context::Context;
-use crate::oauth::Issuer;
+/// Lets tests bound what is allocated.
+#[cfg(test)]
+#[global_allocator]
+static ALLOCATOR: cap::Cap<std::alloc::System> = cap::Cap::new(std::alloc::System, usize::MAX);
 
 /// The accept backlog. It is large because all clients reconnect at once after a restart.
 const ACCEPT_BACKLOG: u32 = 4096;
 
 /// A bound socket that is not served yet.
 #[derive(Debug)]
-pub(crate) struct KafkaListener {
+pub struct KafkaListener {
     listener: TcpListener,
     listen: KafkaListen,
     /// The address that other brokers give to clients.
-    pub(crate) advertised: KafkaAddress,
+    pub advertised: KafkaAddress,
 }
 
 /// The running listener. Dropping it closes its connections.
 #[derive(Debug)]
-pub(crate) struct KafkaServer(JoinHandle<()>);
+pub struct KafkaServer(JoinHandle<()>);
 
 impl KafkaListener {
     /// Fails if the address cannot be bound, or no address can be advertised for it.
-    pub(crate) fn bind(listen: KafkaListen, settings: &Config) -> io::Result<KafkaListener> {
+    pub fn bind(listen: KafkaListen, settings: &Config) -> io::Result<KafkaListener> {
         let socket = if listen.address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
         socket.set_reuseaddr(true)?;
         socket.bind(listen.address)?;
@@ -117,13 +122,13 @@ impl KafkaListener {
         Ok(KafkaListener { listener: socket.listen(ACCEPT_BACKLOG)?, listen, advertised })
     }
 
-    pub(crate) fn address(&self) -> io::Result<SocketAddr> {
+    pub fn address(&self) -> io::Result<SocketAddr> {
         self.listener.local_addr()
     }
 }
 
 /// Serves the clients of all listeners.
-pub(crate) fn serve(
+pub fn serve(
     listeners: Vec<KafkaListener>,
     context: &Arc<Context>,
     disk: &Arc<dyn Disk>,
@@ -175,7 +180,7 @@ fn may_carry_tokens(listen: &KafkaListen) -> bool {
 
 impl KafkaServer {
     /// Closes the remaining connections and waits for the listener's task to end.
-    pub(crate) async fn close(mut self) {
+    pub async fn close(mut self) {
         self.0.abort();
         // The task was aborted, so its error is expected.
         let _ = (&mut self.0).await;

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use quire_handlers::context::Context;
+use quire_node::slots::Slots;
 use quire_protocol::limits;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
@@ -9,8 +11,6 @@ use tokio::time::Instant;
 
 use super::client::ListenerState;
 use super::handshake;
-use crate::handlers::context::Context;
-use crate::listeners::slots::Slots;
 
 /// Serves clients until the broker stops. Dropping the future closes their connections.
 pub(super) async fn serve(

@@ -6,6 +6,7 @@ use kafka_protocol::messages::write_txn_markers_response::{
     WritableTxnMarkerPartitionResult, WritableTxnMarkerResult, WritableTxnMarkerTopicResult,
 };
 use kafka_protocol::messages::{TopicName, WriteTxnMarkersRequest, WriteTxnMarkersResponse};
+use quire_handlers::hanging_transactions;
 use quire_protocol::batch::ProducerIdentity;
 use quire_protocol::transaction::{TransactionErrorKind, TransactionNumber};
 use quire_protocol::{ProducerEpoch, ProducerId};
@@ -13,7 +14,6 @@ use quire_protocol::{ProducerEpoch, ProducerId};
 use super::client::Client;
 use super::errors::{self, RequestKind};
 use super::partitions;
-use crate::handlers::hanging_transactions;
 
 const TRANSACTION_COORDINATOR_FENCED: i16 = 52;
 

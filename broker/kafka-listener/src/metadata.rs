@@ -17,6 +17,8 @@ use kafka_protocol::messages::{
 use kafka_protocol::protocol::StrBytes;
 use quire_engine::controller::image::{self, Image, Topic};
 use quire_engine::controller::{CreateTopic, check_topic_name};
+use quire_handlers::describe;
+use quire_handlers::topics::{create_with_replicas, find_for_admin};
 use quire_protocol::acl::Operation;
 use quire_protocol::{BrokerId, ErrorCode, TopicId, TopicPartition, is_internal_topic};
 use uuid::Uuid;
@@ -26,8 +28,6 @@ use super::client::Client;
 use super::concurrently::concurrently;
 use super::errors::{self, RequestKind};
 use super::{operations, topics};
-use crate::handlers::describe;
-use crate::handlers::topics::{create_with_replicas, find_for_admin};
 
 /// From this version on, requests have `allow_auto_topic_creation`.
 const AUTO_CREATION_FLAG_VERSION: i16 = 4;

@@ -9,11 +9,10 @@
 
 use std::time::Duration;
 
+use quire_node::oauth::VerifiedToken;
 use quire_protocol::{Timestamp, limits};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
-
-use crate::oauth::VerifiedToken;
 
 pub(super) const ERROR_CHALLENGE: &str = r#"{"status":"invalid_token"}"#;
 const MALFORMED_TEXT: &str = "the OAUTHBEARER message is malformed";

@@ -26,6 +26,7 @@ use quire_engine::group::records::CommittedOffset;
 use quire_engine::group::request::{
     Commit, CommitOutcome, FetchOffsets, Fetcher, OffsetChange, OffsetToCommit, Request, Response,
 };
+use quire_handlers::authorized::{ToConsume, ToDescribe};
 use quire_protocol::{CollectBTree, LeaderEpoch, Offset, PartitionIndex, TopicId, TopicPartition};
 use uuid::Uuid;
 
@@ -35,7 +36,6 @@ use super::concurrently::concurrently;
 use super::metadata::str_bytes;
 use super::partitions::{self, topic_partition};
 use super::{deleted_assignment, errors};
-use crate::handlers::authorized::{ToConsume, ToDescribe};
 
 /// The first version of OffsetCommit and OffsetFetch with topic ids.
 const TOPIC_ID_VERSION: i16 = 10;

@@ -5,6 +5,8 @@ use kafka_protocol::messages::list_offsets_response::{
     ListOffsetsPartitionResponse, ListOffsetsTopicResponse,
 };
 use kafka_protocol::messages::{ListOffsetsRequest, ListOffsetsResponse};
+use quire_handlers::authorized::{AuthorizedPartition, AuthorizedTopic, ToDescribe};
+use quire_handlers::offsets::{FoundOffset, look_up_all};
 use quire_protocol::transaction::IsolationLevel;
 use quire_protocol::{Offset, Timestamp};
 use quire_shard::error::RequestError;
@@ -12,8 +14,6 @@ use quire_shard::error::RequestError;
 use super::client::Client;
 use super::errors::{self, RequestKind};
 use super::partitions;
-use crate::handlers::authorized::{AuthorizedPartition, AuthorizedTopic, ToDescribe};
-use crate::handlers::offsets::{FoundOffset, look_up_all};
 
 /// The first version whose responses have a leader epoch.
 const LEADER_EPOCH_VERSION: i16 = 4;

@@ -6,10 +6,10 @@ use Operation::{
 };
 use quire_engine::controller::Image;
 use quire_engine::controller::image::acls::Resource;
+use quire_handlers::describe::is_permitted;
 use quire_protocol::acl::Operation;
 
 use super::client::Client;
-use crate::handlers::describe::is_permitted;
 
 /// The operations that Kafka reports for each type of resource.
 const TOPIC_OPERATIONS: &[Operation] =

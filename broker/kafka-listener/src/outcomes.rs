@@ -20,7 +20,7 @@ impl ErrorCodes {
 }
 
 /// Returns Kafka's name for an error code, or `CLOSED` for a request that ended its connection.
-pub(crate) fn code_name(code: Option<i16>) -> String {
+pub fn code_name(code: Option<i16>) -> String {
     let Some(code) = code else { return "CLOSED".to_owned() };
     let Some(error) = ResponseError::try_from_code(code) else { return "NONE".to_owned() };
     let mut name = String::new();

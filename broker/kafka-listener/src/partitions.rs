@@ -3,15 +3,15 @@
 use kafka_protocol::messages::TopicName;
 use quire_engine::controller::Image;
 use quire_engine::controller::image::Partition;
+use quire_handlers::authorized::{
+    AuthorizedOperation, AuthorizedPartition, AuthorizedTopic, ToConsume, ToDescribe, TopicRef,
+};
 use quire_protocol::transaction::IsolationLevel;
 use quire_protocol::{LeaderEpoch, PartitionIndex, TopicId, TopicPartition};
 use uuid::Uuid;
 
 use super::client::Client;
 use super::errors::{self, Failure, RequestKind};
-use crate::handlers::authorized::{
-    AuthorizedOperation, AuthorizedPartition, AuthorizedTopic, ToConsume, ToDescribe, TopicRef,
-};
 
 /// Authorizes a topic that a request names by name or, in later versions, by id. Fails with Kafka's error code.
 pub(super) fn authorize<'a, P: AuthorizedOperation>(

@@ -10,14 +10,14 @@ use kafka_protocol::messages::{
 };
 use quire_engine::controller::check_topic_name;
 use quire_engine::producer::ProducerDescription;
+use quire_handlers::authorized::{AuthorizedTopic, ToConsume};
+use quire_handlers::{describe, producer_ids};
 use quire_protocol::limits;
 use quire_shard::error::RequestError;
 
 use super::client::Client;
 use super::errors::{self, Failure, RequestKind};
 use super::partitions;
-use crate::handlers::authorized::{AuthorizedTopic, ToConsume};
-use crate::handlers::{describe, producer_ids};
 
 /// Always returns a new id with epoch 0, whatever id the producer had before.
 pub(super) async fn init_producer_id(client: &Client) -> InitProducerIdResponse {

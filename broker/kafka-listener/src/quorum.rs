@@ -4,6 +4,8 @@ use kafka_protocol::messages::describe_quorum_response::{
     Listener, Node, PartitionData, ReplicaState, TopicData,
 };
 use kafka_protocol::messages::{DescribeQuorumRequest, DescribeQuorumResponse, TopicName};
+use quire_cluster::raft::progress::{NodeProgress, QuorumProgress};
+use quire_handlers::status;
 use quire_host::clock::Clock;
 use quire_protocol::{CollectBTree, ErrorCode};
 use uuid::Uuid;
@@ -11,8 +13,6 @@ use uuid::Uuid;
 use super::client::Client;
 use super::errors;
 use super::metadata::{node_id, str_bytes};
-use crate::handlers::status;
-use crate::raft::progress::{NodeProgress, QuorumProgress};
 
 const METADATA_TOPIC: &str = "__cluster_metadata";
 /// The name under which a voter's address for other brokers is listed.

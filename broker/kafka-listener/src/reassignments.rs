@@ -7,13 +7,13 @@ use kafka_protocol::messages::alter_partition_reassignments_response::{
     ReassignablePartitionResponse, ReassignableTopicResponse,
 };
 use kafka_protocol::messages::{AlterPartitionReassignmentsRequest, AlterPartitionReassignmentsResponse};
+use quire_handlers::cluster;
 use quire_protocol::{BrokerId, CollectBTree, ErrorCode};
 
 use super::client::Client;
 use super::concurrently::concurrently;
 use super::errors::{self, Failure};
 use super::partitions::find_in_image;
-use crate::handlers::cluster;
 
 /// Returns one result for each distinct partition. If a partition is named twice, its last target counts.
 pub(super) async fn alter(

@@ -15,13 +15,13 @@ use kafka_protocol::messages::{
 };
 use quire_base::tasks::blocking;
 use quire_engine::controller::image::{Image, Partition, Topic};
+use quire_handlers::{describe, status};
 use quire_protocol::TopicPartition;
 use quire_protocol::acl::Operation;
 
 use super::client::Client;
 use super::errors;
 use super::metadata::{node_ids, str_bytes};
-use crate::handlers::{describe, status};
 
 /// Describes the broker's single log directory.
 pub(super) async fn describe_log_dirs(

@@ -11,9 +11,16 @@ use kafka_protocol::messages::{
     SaslHandshakeResponse,
 };
 use quire_engine::controller::image::logins::ScramMechanism;
+use quire_handlers::audit::record_login;
+use quire_handlers::context::Context;
+use quire_handlers::login::{Login, scram_name};
+use quire_handlers::passwords::{self, FAILURE_DELAY, WRONG_CREDENTIALS};
 use quire_host::clock::Clock;
 use quire_kafka::scram::generate_nonce;
+use quire_node::oauth::{Issuer, TokenError};
+use quire_node::tls::authority;
 use quire_protocol::limits;
+use quire_services::audit::{Origin, Protocol};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::time::{Instant, timeout};
 
@@ -24,13 +31,6 @@ use super::frames::{self, CloseReason, Request};
 use super::oauthbearer::{self, ClientResponse, SessionTimes, TokenSession};
 use super::scram::{self, Challenge, ClientFirst};
 use super::{errors, versions};
-use crate::audit::{Origin, Protocol};
-use crate::handlers::audit::record_login;
-use crate::handlers::context::Context;
-use crate::handlers::login::{Login, scram_name};
-use crate::handlers::passwords::{self, FAILURE_DELAY, WRONG_CREDENTIALS};
-use crate::oauth::{Issuer, TokenError};
-use crate::tls::authority;
 
 /// The mechanism's name in the audit log until one is negotiated.
 const NO_MECHANISM: &str = "none";

@@ -12,10 +12,9 @@ use aws_lc_rs::digest;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use quire_engine::controller::image::logins::{ScramCredential, ScramMechanism};
+use quire_handlers::passwords::WRONG_CREDENTIALS;
 use quire_kafka::password;
 use quire_kafka::scram::{parse_attributes, sign, xor};
-
-use crate::handlers::passwords::WRONG_CREDENTIALS;
 
 pub(super) const AUTHZID_MISMATCH: &str = "a user cannot act as another one";
 const MALFORMED_TEXT: &str = "the SCRAM message is malformed";

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use prost::Message;
+use quire_handlers::standby;
 use quire_kafka::standby::StandbyMessage;
 use quire_protocol::rpc::catalog::standby_request::Body;
 use quire_protocol::rpc::catalog::{StandbyRequest, StandbyResponse, TopicIds};
@@ -11,7 +12,6 @@ use quire_shard::error::{RequestError, Result};
 
 use super::client::Client;
 use super::outcomes::{ErrorCodes, HasErrors};
-use crate::handlers::standby;
 
 /// A decoded id takes more memory than its bytes, so the request's length limits their number.
 const REQUEST_BYTES_MAX: usize = limits::PEER_MESSAGE_BYTES_MAX / 4;

@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use quire_base::budget::StallDetector;
+use quire_handlers::throttle::{self, ConnectionPermit, Throttle};
 use quire_protocol::limits;
 use quire_protocol::quota::QuotaKind;
 use tokio::time::{Instant, sleep};
@@ -13,7 +14,6 @@ use tokio::time::{Instant, sleep};
 use super::api;
 use super::client::Client;
 use super::frames::{CloseReason, Request};
-use crate::handlers::throttle::{self, ConnectionPermit, Throttle};
 
 /// A throttled fetch is held for at least this long, so that a client that ignores throttle times cannot spin.
 const FETCH_HOLD_MIN: Duration = Duration::from_millis(100);

@@ -11,12 +11,12 @@ use kafka_protocol::messages::{
 };
 use quire_engine::controller::check_topic_name;
 use quire_engine::controller::image::{Image, Partition, Topic};
+use quire_handlers::describe;
 use quire_protocol::{CollectBTree, TopicPartition, is_internal_topic, limits};
 
 use super::client::Client;
 use super::metadata::{self, node_ids, public_uuid, str_bytes};
 use super::{errors, operations};
-use crate::handlers::describe;
 
 /// Describes the named topics, or all if none is named, from the cursor on.
 pub(super) fn describe(

@@ -17,6 +17,7 @@ use kafka_protocol::messages::{
 use quire_engine::controller::CreateTopic;
 use quire_engine::controller::image::Topic;
 use quire_engine::controller::image::acls::Resource;
+use quire_handlers::{deletion, describe, topics};
 use quire_protocol::acl::Operation;
 use quire_protocol::topic_config::kafka;
 use quire_protocol::{BrokerId, CollectBTree, ErrorCode, limits};
@@ -29,7 +30,6 @@ use super::concurrently::concurrently;
 use super::configs;
 use super::errors::{self, Failure, reject_duplicates};
 use super::metadata::{public_uuid, str_bytes, topic_id};
-use crate::handlers::{deletion, describe, topics};
 
 /// From this version on topics to delete may be named by their id.
 const DELETE_BY_ID_VERSION: i16 = 6;

@@ -10,6 +10,9 @@ use quire_engine::controller::Image;
 use quire_engine::group::CoordinatorError;
 use quire_engine::group::request::{Commit, OffsetToCommit};
 use quire_engine::transaction::request::{Enlistment, TransactionalProducer};
+use quire_handlers::authorized::ToConsume;
+use quire_handlers::groups::GroupAction;
+use quire_handlers::transactional_offsets::{AuthorizedCommit, CommitError};
 use quire_protocol::batch::ProducerIdentity;
 use quire_protocol::{ProducerEpoch, ProducerId, TopicId};
 
@@ -17,9 +20,6 @@ use super::classic_group::member_identity;
 use super::client::Client;
 use super::errors::{self, TransactionRequest};
 use super::{offset_commit, partitions};
-use crate::handlers::authorized::ToConsume;
-use crate::handlers::groups::GroupAction;
-use crate::handlers::transactional_offsets::{AuthorizedCommit, CommitError};
 
 /// The first version that adds the group to the transaction, without AddOffsetsToTxn.
 const ADDS_GROUP_VERSION: i16 = 5;

@@ -13,14 +13,14 @@ use kafka_protocol::messages::{
 };
 use kafka_protocol::protocol::StrBytes;
 use quire_engine::controller::image::logins::{Password, ScramMechanism};
+use quire_handlers::caller::Caller;
+use quire_handlers::users::{self, SaltedPassword};
 use quire_protocol::ErrorCode;
 use quire_shard::error::RequestError;
 
 use super::client::Client;
 use super::concurrently::concurrently;
 use super::errors::{self, Failure};
-use crate::handlers::caller::Caller;
-use crate::handlers::users::{self, SaltedPassword};
 
 const RESOURCE_NOT_FOUND: i16 = 91;
 const DUPLICATE_RESOURCE: i16 = 92;

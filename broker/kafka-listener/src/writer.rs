@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use bytes::{BufMut, Bytes, BytesMut};
+use quire_handlers::reading::ColdRead;
 use quire_kafka::schema::put_varint;
 
 use super::addresses::Endpoint;
 use super::api::{EncodedResponse, RequestHeader};
 use super::outcomes::ErrorCodes;
-use crate::handlers::reading::ColdRead;
 
 /// Batches shorter than this (bytes) are copied between the headers, which is cheaper than a separate slice.
 const ZERO_COPY_BYTES_MIN: usize = 2048;

@@ -12,12 +12,22 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quinn::{ConnectionError, TransportErrorCode};
+use quire_handlers::caller::Caller;
+use quire_handlers::context::Context;
+use quire_handlers::login::{Login, REVOKED_MESSAGE};
+use quire_handlers::produce::StreamMode;
+use quire_handlers::{audit, join};
+use quire_node::net::endpoint::close_code;
+use quire_node::slots::{EVICTED_REASON, Slot, Slots};
+use quire_node::tls::clients;
+use quire_node::tls::refusals::RefusalSlot;
 use quire_protocol::stream::{
     ALPN_PASSWORD, ConditionHeader, ConsumeHeader, PREFIX_LEN, PRODUCE_VERSION_CONDITIONAL,
     PRODUCE_VERSION_NUMBERED, PRODUCE_VERSION_TRANSACTIONAL, ProduceHeader, StreamError, StreamKind,
     TransactionHeader,
 };
 use quire_protocol::{ErrorCode, limits};
+use quire_services::audit::{Origin, Protocol};
 use quire_shard::error::{RequestError, Result};
 use quire_transport::{Connection, RecvStream, SendStream};
 use rustls::AlertDescription;
@@ -25,16 +35,6 @@ use tokio::time::{Instant, timeout};
 
 use super::session::Session;
 use super::{consume, message, password, produce};
-use crate::audit::{Origin, Protocol};
-use crate::handlers::caller::Caller;
-use crate::handlers::context::Context;
-use crate::handlers::login::{Login, REVOKED_MESSAGE};
-use crate::handlers::produce::StreamMode;
-use crate::handlers::{audit, join};
-use crate::listeners::slots::{EVICTED_REASON, Slot, Slots};
-use crate::net::endpoint::close_code;
-use crate::tls::clients;
-use crate::tls::refusals::RefusalSlot;
 
 /// A revoked client can start nothing new, but gets responses for this long, as it may have revoked itself.
 const REVOCATION_GRACE: Duration = Duration::from_millis(500);

@@ -8,6 +8,10 @@ use std::pin::pin;
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream, StreamExt};
 use quire_base::budget::Account;
+use quire_handlers::caller::Caller;
+use quire_handlers::fetch::{self, Reader};
+use quire_handlers::reading::{Read, without_copied_flags};
+use quire_handlers::throttle::Throttle;
 use quire_protocol::frame::FrameSeed;
 use quire_protocol::quota::QuotaKind;
 use quire_protocol::stream::{Answer, ConsumeHeader, Frames, Opened};
@@ -18,10 +22,6 @@ use quire_transport::{PollOnWake, RecvStream, SendStream};
 
 use super::message::{StreamEnd, write_or_evict};
 use super::session::Session;
-use crate::handlers::caller::Caller;
-use crate::handlers::fetch::{self, Reader};
-use crate::handlers::reading::{Read, without_copied_flags};
-use crate::handlers::throttle::Throttle;
 
 /// One read takes at most this fraction of a second's quota, so that the streams of a quota take short turns.
 const READS_PER_SECOND: u64 = 10;

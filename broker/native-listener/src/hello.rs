@@ -1,13 +1,14 @@
 //! The first exchange of a connection, which may also renew the client's certificate.
 
+use quire_handlers::audit;
 use quire_protocol::rpc::PROTOCOL_VERSION;
 use quire_protocol::rpc::control::{HelloRequest, HelloResponse};
 use quire_protocol::{ErrorCode, command, release, sentence};
+use quire_services::audit::Event;
 use quire_shard::error::RequestError;
 
+use super::control::encode_certificate;
 use super::session::Session;
-use crate::audit::Event;
-use crate::handlers::audit;
 
 /// Negotiates the protocol version, and enables all other requests. Fails if there is no common version, the client is too old,
 /// its certificate has expired and is not renewed, or the connection exceeds its quota.
@@ -77,7 +78,7 @@ pub(super) async fn respond(
             true => caller.context.features.certificates.tls.trust.external.load().next_roots_pem.clone(),
             false => String::new(),
         },
-        renewed: renewed.ok().flatten().map(Into::into),
+        renewed: renewed.ok().flatten().map(encode_certificate),
         certificate_expires_at: login.expires_at().filter(|_| request.renews_certificate).map(|at| at.0),
     })
 }

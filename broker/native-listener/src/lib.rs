@@ -1,6 +1,7 @@
 //! Quire's own protocol: streams of frames and protobuf messages, over QUIC or TCP.
+#![forbid(unsafe_code)]
 
-mod connection;
+pub mod connection;
 mod consume;
 mod control;
 mod hello;
@@ -16,4 +17,4 @@ mod share;
 mod tcp;
 mod throttle;
 
-pub(crate) use listener::{NativeListener, NativeServer};
+pub use listener::{NativeListener, NativeServer};

@@ -6,27 +6,27 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quire_base::threads;
+use quire_handlers::context::Context;
+use quire_node::config::NetworkConfig;
+use quire_node::net::closable::SocketGuard;
+use quire_node::net::endpoint::{self, close_code};
+use quire_node::net::reset::ResetKey;
+use quire_node::slots::Slots;
+use quire_node::tls::clients::ServerConfigs;
 use quire_protocol::{ErrorCode, limits};
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 use super::{quic, tcp};
-use crate::config::NetworkConfig;
-use crate::handlers::context::Context;
-use crate::listeners::slots::Slots;
-use crate::net::closable::SocketGuard;
-use crate::net::endpoint::{self, close_code};
-use crate::net::reset::ResetKey;
-use crate::tls::clients::ServerConfigs;
 
 /// How many ports the system may pick before one is free for TCP too.
 const FREE_PORT_ATTEMPTS: usize = 32;
 const SHUTDOWN_MESSAGE: &[u8] = b"the broker is shutting down";
 
 /// The bound sockets, which do not serve yet.
-pub(crate) struct NativeListener {
-    pub(crate) address: SocketAddr,
+pub struct NativeListener {
+    pub address: SocketAddr,
     quic: quinn::Endpoint,
     quic_config: quinn::ServerConfig,
     udp_socket: SocketGuard,
@@ -34,7 +34,7 @@ pub(crate) struct NativeListener {
 }
 
 /// The serving listener.
-pub(crate) struct NativeServer {
+pub struct NativeServer {
     quic: quinn::Endpoint,
     udp_socket: SocketGuard,
     tcp: quire_transport::tcp::Endpoint,
@@ -43,7 +43,7 @@ pub(crate) struct NativeServer {
 
 impl NativeListener {
     /// Binds the UDP port. A port that the system picks is bound for TCP at once; see [`NativeListener::bind_tcp`] for others.
-    pub(crate) fn bind(
+    pub fn bind(
         network: &NetworkConfig,
         tls: ServerConfigs,
         reset_key: &ResetKey,
@@ -65,7 +65,7 @@ impl NativeListener {
 
     /// Binds the same port for TCP. Call it after the other listeners are bound: a configuration may give one of them this port's number,
     /// and the broker then serves QUIC alone.
-    pub(crate) fn bind_tcp(&mut self, network: &NetworkConfig) {
+    pub fn bind_tcp(&mut self, network: &NetworkConfig) {
         if self.tcp_socket.is_some() || !network.sockets.are_of_system() {
             return;
         }
@@ -79,7 +79,7 @@ impl NativeListener {
         }
     }
 
-    pub(crate) fn serve(self, context: &Arc<Context>) -> NativeServer {
+    pub fn serve(self, context: &Arc<Context>) -> NativeServer {
         let slots = Slots::new(context.settings.network.connections_max, limits::HANDSHAKES_MAX);
         let accept =
             quic::accept_all(self.quic.clone(), self.quic_config, Arc::clone(&slots), Arc::clone(context));
@@ -94,7 +94,7 @@ impl NativeListener {
 
 impl NativeServer {
     /// Closes all connections, and tells their clients that the broker is shutting down.
-    pub(crate) fn close_connections(&self) {
+    pub fn close_connections(&self) {
         let code = close_code(ErrorCode::ShuttingDown);
         self.quic.close(code, SHUTDOWN_MESSAGE);
         self.tcp.close(code, SHUTDOWN_MESSAGE);
@@ -102,7 +102,7 @@ impl NativeServer {
 
     /// Closes all connections, and waits at most `wait_max` for the clients to confirm, which a disconnected one never does. Both ports
     /// are free on return.
-    pub(crate) async fn close(self, wait_max: Duration) {
+    pub async fn close(self, wait_max: Duration) {
         self.close_connections();
         if let Some(task) = self.tcp_task {
             task.abort();

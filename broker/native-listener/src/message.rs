@@ -3,14 +3,13 @@
 use bytes::Bytes;
 use futures_util::FutureExt;
 use quire_base::budget::{Account, StallDetector, UploadError};
+use quire_node::net::endpoint::close_code;
 use quire_protocol::ErrorCode;
 use quire_protocol::limits;
 use quire_protocol::stream::{Answer, StreamError};
 use quire_shard::error::{RequestError, Result};
 use quire_transport::{RecvStream, SendStream};
 use tokio::time::timeout;
-
-use crate::net::endpoint::close_code;
 
 /// Why a stream ends early.
 pub(super) enum StreamEnd {

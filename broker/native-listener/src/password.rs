@@ -2,20 +2,20 @@
 
 use std::net::IpAddr;
 
+use quire_handlers::audit::record_login;
+use quire_handlers::context::Context;
+use quire_handlers::login::{Login, PASSWORD_MECHANISM};
+use quire_handlers::passwords;
 use quire_protocol::rpc::control::{LoginRequest, LoginResponse, Response, request, response};
 use quire_protocol::rpc::decode_request;
 use quire_protocol::stream::{PREFIX_LEN, StreamKind};
 use quire_protocol::{ErrorCode, limits};
+use quire_services::audit::{Origin, Protocol};
 use quire_shard::error::RequestError;
 use quire_transport::{Connection, RecvStream, SendStream};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::rpc;
-use crate::audit::{Origin, Protocol};
-use crate::handlers::audit::record_login;
-use crate::handlers::context::Context;
-use crate::handlers::login::{Login, PASSWORD_MECHANISM};
-use crate::handlers::passwords;
 
 /// The error of a connection whose password was not checked.
 pub(super) const NO_LOGIN: &str = "the login is malformed, or did not finish in time";

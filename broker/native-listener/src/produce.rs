@@ -16,6 +16,12 @@ use std::sync::Mutex;
 use std::task::Poll;
 use std::time::Instant;
 
+use quire_handlers::append_traces::AppendTrace;
+use quire_handlers::context::Context;
+use quire_handlers::produce::{
+    self, Appender, Batch, StreamMode, StreamPermission, check_batch, check_batch_len,
+};
+use quire_handlers::validation::{UnvalidatedBatch, Validator};
 use quire_protocol::batch::{BatchError, BatchHeader, ProducerIdentity};
 use quire_protocol::stream::{Acks, Answer, Opened, ProduceHeader};
 use quire_protocol::sync::lock;
@@ -29,12 +35,6 @@ use tokio::sync::{Semaphore, mpsc};
 use super::message::{self, StreamEnd};
 use super::session::Session;
 use super::throttle::{PendingNotice, ProduceThrottle};
-use crate::handlers::context::Context;
-use crate::handlers::produce::{
-    self, Appender, Batch, StreamMode, StreamPermission, check_batch, check_batch_len,
-};
-use crate::handlers::validation::{UnvalidatedBatch, Validator};
-use crate::traces::AppendTrace;
 
 const IN_FLIGHT_BATCHES_MAX: usize = limits::PRODUCE_WINDOW_BATCHES as usize;
 /// The number of leading bytes of a batch that include its length.

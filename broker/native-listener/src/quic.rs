@@ -5,15 +5,15 @@ use std::sync::Arc;
 use quinn::{Endpoint, Incoming, ServerConfig};
 use quire_base::budget::{Budget, Reservation};
 use quire_base::tasks::spawn;
+use quire_handlers::context::Context;
+use quire_node::net::endpoint;
+use quire_node::slots::Slots;
+use quire_node::tls::clients;
+use quire_node::tls::refusals::RefusalSlot;
 use quire_protocol::limits;
 use quire_transport::Connection;
 
 use super::connection;
-use crate::handlers::context::Context;
-use crate::listeners::slots::Slots;
-use crate::net::endpoint;
-use crate::tls::clients;
-use crate::tls::refusals::RefusalSlot;
 
 /// Accepts connections until the endpoint is closed.
 pub(super) async fn accept_all(

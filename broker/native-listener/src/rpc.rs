@@ -10,6 +10,7 @@ use bytes::BytesMut;
 use prost::Message;
 use quire_base::budget::{Reservation, Upload, UploadError};
 use quire_base::offload::offload;
+use quire_node::net::endpoint::close_code;
 use quire_protocol::rpc::control::{Request, Response, request, response};
 use quire_protocol::rpc::decode_request;
 use quire_protocol::{ErrorCode, limits};
@@ -21,7 +22,6 @@ use tokio::time::timeout;
 use super::message::{self, StreamEnd};
 use super::session::Session;
 use super::{control, hello, share};
-use crate::net::endpoint::close_code;
 
 pub(super) async fn serve(session: &Arc<Session>, send: &mut SendStream, recv: &mut RecvStream) {
     // One connection must not fill the queues of the coordinators and the controller.

@@ -4,6 +4,11 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use quire_base::budget::Account;
+use quire_handlers::caller::Caller;
+use quire_handlers::login::Login;
+use quire_handlers::member_connection::MemberConnection;
+use quire_handlers::throttle::{self, ConnectionPermit, Throttle};
+use quire_node::shutdown::{ActiveGuard, BUILT_IN_CONSOLE_NAME};
 use quire_protocol::quota::QuotaKind;
 use quire_protocol::rpc::control::HelloRequest;
 use quire_protocol::sync::lock;
@@ -13,11 +18,6 @@ use quire_transport::Connection;
 use tokio::sync::{Mutex, Semaphore};
 
 use super::permits::StreamPermits;
-use crate::handlers::caller::Caller;
-use crate::handlers::login::Login;
-use crate::handlers::member_connection::MemberConnection;
-use crate::handlers::throttle::{self, ConnectionPermit, Throttle};
-use crate::shutdown::{ActiveGuard, BUILT_IN_CONSOLE_NAME};
 
 pub(super) struct Session {
     pub(super) caller: Caller,

@@ -6,16 +6,16 @@ use std::sync::Arc;
 use quire_base::budget::{Budget, Reservation};
 use quire_base::log_throttle::LogThrottle;
 use quire_base::tasks::spawn;
+use quire_handlers::context::Context;
+use quire_node::descriptors;
+use quire_node::slots::Slots;
+use quire_node::tls::clients;
+use quire_node::tls::refusals::RefusalSlot;
 use quire_protocol::limits;
 use quire_transport::tcp::{Endpoint, Settings};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::connection;
-use crate::descriptors;
-use crate::handlers::context::Context;
-use crate::listeners::slots::Slots;
-use crate::tls::clients;
-use crate::tls::refusals::RefusalSlot;
 
 /// The state that the listener's connections share.
 #[derive(Clone)]

@@ -8,13 +8,13 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::task::Waker;
 
 use futures_util::task::AtomicWaker;
+use quire_handlers::throttle::Throttle;
 use quire_protocol::limits;
+use quire_protocol::quota::QuotaKind;
 use quire_protocol::stream::Throttled;
 use tokio::time::{Instant, sleep_until};
 
 use super::session::Session;
-use crate::handlers::throttle::Throttle;
-use quire_protocol::quota::QuotaKind;
 
 /// The receiving half's side of a stream's quota.
 pub(super) struct ProduceThrottle<'a> {

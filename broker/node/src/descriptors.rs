@@ -9,7 +9,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 const OPEN_MAX: u64 = 10_240;
 
 /// Raises the soft limit of open files to the hard one, and warns if it is still low.
-pub(crate) fn raise_limit() {
+pub fn raise_limit() {
     let limit = getrlimit(Resource::Nofile);
     // `None` means unlimited.
     let Some(mut soft) = limit.current else { return };
@@ -36,7 +36,7 @@ fn highest_soft_limit(limit: Rlimit) -> u64 {
 }
 
 /// Returns how many connections each Kafka listener may hold. Logs it if that is less than `configured`.
-pub(crate) fn connections_max(configured: usize, listeners: usize) -> usize {
+pub fn connections_max(configured: usize, listeners: usize) -> usize {
     let limit = getrlimit(Resource::Nofile).current.and_then(|limit| usize::try_from(limit).ok());
     let possible = limit.map_or(usize::MAX, |limit| listener_share(limit, listeners));
     if possible < configured {
@@ -51,20 +51,20 @@ pub(crate) fn connections_max(configured: usize, listeners: usize) -> usize {
 }
 
 /// Returns how many TCP sockets native clients may hold. Their share is small, because further clients can use QUIC.
-pub(crate) fn native_sockets_max() -> usize {
+pub fn native_sockets_max() -> usize {
     let limit = getrlimit(Resource::Nofile).current.and_then(|limit| usize::try_from(limit).ok());
     limit.map_or(usize::MAX, |limit| limit / 16)
 }
 
 /// Returns how many logs may have a file open before idle ones close theirs. The rest of the logs' share is for readers, busy logs,
 /// and other brokers in the same process.
-pub(crate) fn open_logs_max() -> usize {
+pub fn open_logs_max() -> usize {
     let limit = getrlimit(Resource::Nofile).current.and_then(|limit| usize::try_from(limit).ok());
     limit.map_or(usize::MAX, |limit| limit / 8)
 }
 
 /// Returns how many descriptors the logs may keep open for their readers.
-pub(crate) fn open_segments_max() -> usize {
+pub fn open_segments_max() -> usize {
     open_logs_max().div_ceil(2).max(1)
 }
 

@@ -15,7 +15,7 @@ const UNFINISHED: &str = "created-new";
 
 /// The mark of a locked data directory.
 #[derive(Debug)]
-pub(crate) struct DirectoryMark {
+pub struct DirectoryMark {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     is_copy: AtomicBool,
@@ -23,7 +23,7 @@ pub(crate) struct DirectoryMark {
 
 impl DirectoryMark {
     /// Checks the mark, or creates the first one. It never fails, because a broker must start on a full disk too. Blocking.
-    pub(crate) fn open(disk: Arc<dyn Disk>, dir: &Path) -> DirectoryMark {
+    pub fn open(disk: Arc<dyn Disk>, dir: &Path) -> DirectoryMark {
         let mut mark = DirectoryMark { disk, dir: dir.to_owned(), is_copy: AtomicBool::new(false) };
         match mark.check() {
             Ok(is_copy) => mark.is_copy = is_copy.into(),
@@ -33,12 +33,12 @@ impl DirectoryMark {
         mark
     }
 
-    pub(crate) fn is_copy(&self) -> bool {
+    pub fn is_copy(&self) -> bool {
         self.is_copy.load(Ordering::Acquire)
     }
 
     /// Makes a copy count as the original. Blocking.
-    pub(crate) fn make_original(&self) {
+    pub fn make_original(&self) {
         if self.is_copy.swap(false, Ordering::AcqRel)
             && let Err(error) = self.replace()
         {

@@ -19,17 +19,17 @@ use crate::health_checks::{Check, Severity};
 
 /// One condition to report to operators.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Finding {
+pub struct Finding {
     /// A short sentence that stays the same while the condition lasts.
-    pub(crate) summary: String,
+    pub summary: String,
     /// Current figures, and what to do.
-    pub(crate) detail: Sentence,
-    pub(crate) check: Check,
+    pub detail: Sentence,
+    pub check: Check,
 }
 
 /// The task that reports a condition. Each report replaces the findings of its last one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Reporter {
+pub enum Reporter {
     ArchiveUploads,
     ArchiveUsers,
     CopiedArchive,
@@ -50,18 +50,18 @@ pub(crate) enum Reporter {
 
 /// The current findings of one broker. Cheap to clone.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Findings {
+pub struct Findings {
     conditions: Arc<Mutex<BTreeMap<Reporter, Vec<Finding>>>>,
     /// The events that the metadata do not have yet, oldest first.
-    pub(crate) unstored: watch::Sender<Vec<Event>>,
+    pub unstored: watch::Sender<Vec<Event>>,
 }
 
 /// Shows a duration in one unit: `29 minutes`.
-pub(crate) struct RoundedDuration(pub(crate) Duration);
+pub struct RoundedDuration(pub Duration);
 
 impl Findings {
     /// Replaces the conditions that one task reports.
-    pub(crate) fn report(&self, reporter: Reporter, now: Vec<Finding>) {
+    pub fn report(&self, reporter: Reporter, now: Vec<Finding>) {
         let mut all = lock(&self.conditions);
         let before = all.entry(reporter).or_default();
         for Finding { summary, .. } in findings_not_in(before, &now) {
@@ -78,7 +78,7 @@ impl Findings {
     }
 
     /// Logs an event, and queues it for the metadata. It replaces a queued event that it repeats.
-    pub(crate) fn raise(&self, event: Event) {
+    pub fn raise(&self, event: Event) {
         self.unstored.send_modify(|unstored| {
             if !unstored.iter().any(|earlier| event.repeats(earlier)) {
                 log_event(&event);
@@ -88,51 +88,51 @@ impl Findings {
     }
 
     /// Waits until no event is queued for the metadata. Call it before removing an event's evidence, or a crash would lose the event.
-    pub(crate) async fn wait_until_stored(&self) {
+    pub async fn wait_until_stored(&self) {
         self.unstored.subscribe().wait_for(Vec::is_empty).await.expect("the sender is here");
     }
 
-    pub(crate) fn of(&self, reporter: Reporter) -> Vec<Finding> {
+    pub fn of(&self, reporter: Reporter) -> Vec<Finding> {
         lock(&self.conditions).get(&reporter).cloned().unwrap_or_default()
     }
 
-    pub(crate) fn all(&self) -> Vec<Finding> {
+    pub fn all(&self) -> Vec<Finding> {
         lock(&self.conditions).values().flatten().cloned().collect()
     }
 }
 
 impl Finding {
     /// Returns the event that `broker` has found. Its texts must name no topic or group, unless the caller sets those fields.
-    pub(crate) fn into_event(self, broker: BrokerId) -> Event {
+    pub fn into_event(self, broker: BrokerId) -> Event {
         let Finding { check, summary, detail } = self;
         assert_eq!(check.severity(), Severity::Event, "{check:?} is a condition");
         Event { check: check.name().to_owned(), broker, summary, detail: detail.into(), ..Event::default() }
     }
 }
 
-pub(crate) fn log_event(event: &Event) {
+pub fn log_event(event: &Event) {
     tracing::error!("{}: {}", event.summary, event.detail);
 }
 
 /// Starts the end of an event's detail that names partitions. Only readers who may describe all topics get that end.
-pub(crate) const PARTITION_LIST_START: &str = "; the partitions are: ";
+pub const PARTITION_LIST_START: &str = "; the partitions are: ";
 const NAMES_MAX: usize = 5;
 
 /// Joins the first names, and counts the others.
-pub(crate) fn list_first(names: &[String]) -> String {
+pub fn list_first(names: &[String]) -> String {
     let (named, others) = names.split_at(names.len().min(NAMES_MAX));
     let more = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
     named.join(", ") + &more
 }
 
 /// Names partitions, those of users' topics first.
-pub(crate) fn list_partitions(mut partitions: Vec<(&str, PartitionIndex)>) -> String {
+pub fn list_partitions(mut partitions: Vec<(&str, PartitionIndex)>) -> String {
     partitions.sort_by_key(|(topic, index)| (is_internal_topic(topic), *topic, *index));
     list_first(&Vec::from_iter(partitions.iter().map(|(topic, index)| format!("{topic}-{index}"))))
 }
 
 /// Returns an event's stored detail with its commands, which follow from its check.
-pub(crate) fn event_detail(event: &Event) -> Sentence {
+pub fn event_detail(event: &Event) -> Sentence {
     let advised = [
         (Check::ArchiveChanged, command!("archive checkpoint")),
         (Check::TransactionsCopied, command!("transaction list")),

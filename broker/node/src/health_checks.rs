@@ -4,7 +4,7 @@
 
 /// What a finding means for the operator.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Severity {
+pub enum Severity {
     /// A fact that may be intended. The status lists it, and the log does not.
     Info,
     /// A condition that harms no client yet.
@@ -19,20 +19,20 @@ macro_rules! checks {
     ($($check:ident $name:literal $severity:ident,)*) => {
         /// The kind of a finding.
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-        pub(crate) enum Check {
+        pub enum Check {
             $($check,)*
         }
 
         impl Check {
-            pub(crate) const ALL: &[Check] = &[$(Check::$check,)*];
+            pub const ALL: &[Check] = &[$(Check::$check,)*];
 
-            pub(crate) fn name(self) -> &'static str {
+            pub fn name(self) -> &'static str {
                 match self {
                     $(Check::$check => $name,)*
                 }
             }
 
-            pub(crate) fn severity(self) -> Severity {
+            pub fn severity(self) -> Severity {
                 match self {
                     $(Check::$check => Severity::$severity,)*
                 }
@@ -105,12 +105,12 @@ checks! {
 
 impl Check {
     /// Whether the status has a field for this condition. Clients describe it from that field, and would print a finding twice.
-    pub(crate) fn has_status_field(self) -> bool {
+    pub fn has_status_field(self) -> bool {
         matches!(self, Check::BrokerDown | Check::PartitionsOffline)
     }
 
     /// Whether the texts that a periodic check writes name partitions, which not every reader of the status may describe.
-    pub(crate) fn names_partitions(self) -> bool {
+    pub fn names_partitions(self) -> bool {
         matches!(
             self,
             Check::RecordsDamaged
@@ -123,7 +123,7 @@ impl Check {
 }
 
 impl Severity {
-    pub(crate) fn name(self) -> &'static str {
+    pub fn name(self) -> &'static str {
         match self {
             Severity::Info => "info",
             Severity::Warning => "warning",
@@ -133,7 +133,7 @@ impl Severity {
     }
 
     /// Whether a finding makes `quire cluster status` fail.
-    pub(crate) fn needs_action(self) -> bool {
+    pub fn needs_action(self) -> bool {
         matches!(self, Severity::Error | Severity::Event)
     }
 }

@@ -24,21 +24,21 @@ const FORMAT_1: Format = Format { version: 1, body_len_max: 4 + CLUSTER_ID_LEN, 
 
 /// The ids of a broker, its cluster and its data directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct BrokerIdentity {
-    pub(crate) broker: BrokerId,
+pub struct BrokerIdentity {
+    pub broker: BrokerId,
     /// The cluster id, as 32 hexadecimal digits.
-    pub(crate) cluster_id: String,
+    pub cluster_id: String,
     /// Generated with the directory. A broker that returns with another directory id has lost its data.
-    pub(crate) directory: DirectoryId,
-    pub(crate) membership: Membership,
+    pub directory: DirectoryId,
+    pub membership: Membership,
 }
 
-pub(crate) type DirectoryId = [u8; DIRECTORY_ID_LEN];
+pub type DirectoryId = [u8; DIRECTORY_ID_LEN];
 
 /// Whether a broker belongs to a cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
-pub(crate) enum Membership {
+pub enum Membership {
     /// A standalone broker of an earlier version. It becomes a one-broker cluster at its next start.
     Alone = 0,
     /// A member of a cluster, perhaps the only one.
@@ -78,15 +78,15 @@ pub enum DataDirectoryError {
 }
 
 /// A data directory that this process has locked. Dropping it releases the lock.
-pub(crate) struct DataDirectory {
-    pub(crate) identity: BrokerIdentity,
+pub struct DataDirectory {
+    pub identity: BrokerIdentity,
     _lock: Box<dyn Send + Sync>,
 }
 
 /// A locked data directory that may have no identity yet.
-pub(crate) struct LockedDirectory {
+pub struct LockedDirectory {
     /// The identity stored in the data directory; `None` at the first start.
-    pub(crate) identity: Option<BrokerIdentity>,
+    pub identity: Option<BrokerIdentity>,
     lock: Box<dyn Send + Sync>,
 }
 
@@ -98,7 +98,7 @@ impl fmt::Debug for DataDirectory {
 
 impl LockedDirectory {
     /// Creates the directory if needed, locks it, and reads the broker's identity. Blocking.
-    pub(crate) fn open(disk: &dyn Disk, dir: &Path) -> Result<LockedDirectory, DataDirectoryError> {
+    pub fn open(disk: &dyn Disk, dir: &Path) -> Result<LockedDirectory, DataDirectoryError> {
         let failed = |source| DataDirectoryError::Io { path: dir.to_owned(), source };
         create_durably(disk, dir).map_err(failed)?;
         let path = dir.join(LOCK_FILE);
@@ -129,7 +129,7 @@ impl LockedDirectory {
     }
 
     /// Stores `identity` unless it is there. All files that it depends on must be durable first. Blocking.
-    pub(crate) fn store_identity(
+    pub fn store_identity(
         self,
         disk: &dyn Disk,
         dir: &Path,
@@ -194,14 +194,14 @@ fn create_durably(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
 
 impl BrokerIdentity {
     /// Reads the identity without locking or changing anything.
-    pub(crate) fn peek(disk: &dyn Disk, dir: &Path) -> Option<BrokerIdentity> {
+    pub fn peek(disk: &dyn Disk, dir: &Path) -> Option<BrokerIdentity> {
         BrokerIdentity::decode(&load_body(disk, dir).ok()?)
     }
 
-    pub(crate) const FIRST_BROKER_ID: BrokerId = BrokerId(1);
+    pub const FIRST_BROKER_ID: BrokerId = BrokerId(1);
 
     /// Generates the identity of a new cluster's first broker.
-    pub(crate) fn generate() -> BrokerIdentity {
+    pub fn generate() -> BrokerIdentity {
         BrokerIdentity {
             broker: BrokerIdentity::FIRST_BROKER_ID,
             cluster_id: hex(&random::<CLUSTER_ID_LEN>()),

@@ -8,53 +8,53 @@ use rustix::process::{Resource, getrlimit};
 use rustix::time::{ClockId, clock_gettime};
 
 /// Returns the CPU time used so far (seconds, user and system).
-pub(crate) fn cpu_seconds() -> f64 {
+pub fn cpu_seconds() -> f64 {
     let used = clock_gettime(ClockId::ProcessCPUTime);
     used.tv_sec as f64 + used.tv_nsec as f64 / 1e9
 }
 
 /// The resident memory of the process (bytes).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Memory {
+pub struct Memory {
     /// Resident memory, including mapped files.
-    pub(crate) resident: u64,
+    pub resident: u64,
     /// Resident memory, excluding mapped files.
-    pub(crate) anonymous: u64,
+    pub anonymous: u64,
 }
 
 /// Returns this process's resident memory; `None` on systems without `/proc`.
-pub(crate) fn memory() -> Option<Memory> {
+pub fn memory() -> Option<Memory> {
     parse_memory(&std::fs::read_to_string("/proc/self/status").ok()?)
 }
 
 /// Returns the bytes that this process has caused to be written to devices; `None` on systems that do not count them.
-pub(crate) fn written_bytes() -> Option<u64> {
+pub fn written_bytes() -> Option<u64> {
     let counts = std::fs::read_to_string("/proc/self/io").ok()?;
     counts.lines().find_map(|line| line.strip_prefix("write_bytes:"))?.trim().parse().ok()
 }
 
 /// Returns the size and free space of the file system of `dir`; `None` if it reports no size. Blocking.
-pub(crate) fn disk_space(dir: &Path) -> Option<DiskSpace> {
+pub fn disk_space(dir: &Path) -> Option<DiskSpace> {
     let stat = rustix::fs::statvfs(dir).ok().filter(|stat| stat.f_blocks > 0)?;
     let bytes = |blocks: u64| blocks.saturating_mul(stat.f_frsize);
     Some(DiskSpace { size_bytes: bytes(stat.f_blocks), free_bytes: bytes(stat.f_bavail) })
 }
 
 /// Returns an id of the directory that changes when the machine restarts, and on another volume. `None` if it has none. Blocking.
-pub(crate) fn page_cache_id(dir: &Path) -> Option<String> {
+pub fn page_cache_id(dir: &Path) -> Option<String> {
     let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
     let stat = rustix::fs::stat(dir).ok()?;
     Some(format!("{}-{}-{}", boot.trim(), stat.st_dev, stat.st_ino))
 }
 
 /// Returns the number of open file descriptors, and their limit.
-pub(crate) fn open_files() -> Option<(usize, u64)> {
+pub fn open_files() -> Option<(usize, u64)> {
     let listed = if cfg!(target_os = "linux") { "/proc/self/fd" } else { "/dev/fd" };
     Some((std::fs::read_dir(listed).ok()?.count(), getrlimit(Resource::Nofile).current?))
 }
 
 /// Returns the CPU time of the threads whose names start with `prefix`, keyed by the rest of the name.
-pub(crate) fn thread_cpu_seconds(prefix: &str) -> BTreeMap<String, f64> {
+pub fn thread_cpu_seconds(prefix: &str) -> BTreeMap<String, f64> {
     let mut threads = BTreeMap::new();
     for task in std::fs::read_dir("/proc/self/task").into_iter().flatten().flatten() {
         let stat = std::fs::read_to_string(task.path().join("stat")).unwrap_or_default();

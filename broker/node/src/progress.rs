@@ -10,7 +10,7 @@ use crate::watchdog::Watchdog;
 #[derive(Debug, Clone, Default)]
 pub struct StartProgress {
     phase: watch::Sender<StartPhase>,
-    pub(crate) watchdog: Watchdog,
+    pub watchdog: Watchdog,
 }
 
 /// A phase of a broker's startup. `Display` describes it.
@@ -40,7 +40,7 @@ impl StartProgress {
         self.watchdog.find_stall()
     }
 
-    pub(crate) fn set_phase(&self, phase: StartPhase) {
+    pub fn set_phase(&self, phase: StartPhase) {
         self.phase.send_replace(phase);
     }
 }

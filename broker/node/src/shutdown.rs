@@ -24,7 +24,7 @@ pub struct ShutdownReport {
 
 /// Shutdown deadlines. All count from its start, and leave part of `broker.drain_ms` for closing the logs.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct StopBudget {
+pub struct StopBudget {
     started: Instant,
     whole: Duration,
 }
@@ -34,19 +34,19 @@ impl StopBudget {
     const CLOSING_MESSAGE_MIN: Duration = Duration::from_millis(100);
     const CLOSING_MESSAGE_MAX: Duration = Duration::from_secs(1);
 
-    pub(crate) fn start(whole: Duration) -> StopBudget {
+    pub fn start(whole: Duration) -> StopBudget {
         StopBudget { started: Instant::now(), whole }
     }
 
-    pub(crate) fn handover_time_left(self) -> Duration {
+    pub fn handover_time_left(self) -> Duration {
         self.time_until(self.whole / 2)
     }
 
-    pub(crate) fn response_time_left(self) -> Duration {
+    pub fn response_time_left(self) -> Duration {
         self.time_until(self.whole / 4 * 3)
     }
 
-    pub(crate) fn closing_message_timeout(self) -> Duration {
+    pub fn closing_message_timeout(self) -> Duration {
         (self.time_until(self.whole) / 3)
             .clamp(StopBudget::CLOSING_MESSAGE_MIN, StopBudget::CLOSING_MESSAGE_MAX)
     }
@@ -58,58 +58,54 @@ impl StopBudget {
 
 /// Lets a task wait for the shutdown signal.
 #[derive(Debug, Clone)]
-pub(crate) struct Stopping(watch::Receiver<bool>);
+pub struct Stopping(watch::Receiver<bool>);
 
 /// Signals the shutdown, on request or when dropped.
 #[derive(Debug)]
-pub(crate) struct StopSignal(watch::Sender<bool>);
+pub struct StopSignal(watch::Sender<bool>);
 
 impl StopSignal {
-    pub(crate) fn new() -> (StopSignal, Stopping) {
+    pub fn new() -> (StopSignal, Stopping) {
         let (sender, receiver) = watch::channel(false);
         (StopSignal(sender), Stopping(receiver))
     }
 
-    pub(crate) fn request(&self) {
+    pub fn request(&self) {
         self.0.send_replace(true);
     }
 }
 
 impl Stopping {
-    pub(crate) fn is_requested(&self) -> bool {
+    pub fn is_requested(&self) -> bool {
         *self.0.borrow() || self.0.has_changed().is_err()
     }
 
     /// Waits until the broker's shutdown is requested. Cancel-safe.
-    pub(crate) async fn wait_for_stop(&mut self) {
+    pub async fn wait_for_stop(&mut self) {
         let _ = self.0.wait_for(|stop| *stop).await;
     }
 }
 
 /// Counts operations in progress, so that a shutdown can wait for them.
-#[derive(Debug, Clone)]
-pub(crate) struct ActiveCount(Arc<watch::Sender<usize>>);
+#[derive(Debug, Clone, Default)]
+pub struct ActiveCount(Arc<watch::Sender<usize>>);
 
 /// One operation in progress; it ends when this is dropped.
 #[derive(Debug)]
-pub(crate) struct ActiveGuard(Arc<watch::Sender<usize>>);
+pub struct ActiveGuard(Arc<watch::Sender<usize>>);
 
 impl ActiveCount {
-    pub(crate) fn new() -> ActiveCount {
-        ActiveCount(Arc::new(watch::channel(0).0))
-    }
-
-    pub(crate) fn enter(&self) -> ActiveGuard {
+    pub fn enter(&self) -> ActiveGuard {
         self.0.send_modify(|count| *count += 1);
         ActiveGuard(Arc::clone(&self.0))
     }
 
-    pub(crate) fn count(&self) -> usize {
+    pub fn count(&self) -> usize {
         *self.0.borrow()
     }
 
     /// Waits until no operation is in progress.
-    pub(crate) async fn wait_until_idle(&self) {
+    pub async fn wait_until_idle(&self) {
         let _ = self.0.subscribe().wait_for(|count| *count == 0).await;
     }
 }
@@ -155,7 +151,7 @@ mod tests {
 
     #[tokio::test]
     async fn idle_waits_for_every_guard() {
-        let active = ActiveCount::new();
+        let active = ActiveCount::default();
         let (first, second) = (active.enter(), active.enter());
         assert_eq!(active.count(), 2);
         let waiting = tokio::spawn({

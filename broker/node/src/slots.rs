@@ -19,10 +19,10 @@ use quire_protocol::sync::lock;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-pub(super) const EVICTED_REASON: &str = "the listener is full, and this connection made room for a new one";
+pub const EVICTED_REASON: &str = "the listener is full, and this connection made room for a new one";
 
 /// Tracks one listener's connections against its connection limit.
-pub(super) struct Slots {
+pub struct Slots {
     /// The maximum number of authenticated connections.
     max: usize,
     /// Unauthenticated connections may use the free slots, plus this many.
@@ -31,14 +31,14 @@ pub(super) struct Slots {
 }
 
 /// One connection's place within the listener's connection limit, released on drop.
-pub(super) struct Slot {
+pub struct Slot {
     slots: Arc<Slots>,
     id: u64,
     activity: Arc<ConnectionActivity>,
 }
 
 /// Marks a connection as busy while a request or stream is in progress.
-pub(super) struct BusyGuard(Arc<ConnectionActivity>);
+pub struct BusyGuard(Arc<ConnectionActivity>);
 
 #[derive(Default)]
 struct SlotTable {
@@ -68,12 +68,12 @@ struct ActivityRank {
 }
 
 impl Slots {
-    pub(super) fn new(max: usize, spare: usize) -> Arc<Slots> {
+    pub fn new(max: usize, spare: usize) -> Arc<Slots> {
         Arc::new(Slots { max, spare, table: Mutex::default() })
     }
 
     /// Returns the slot for a new connection; `None` if it is rejected.
-    pub(super) fn admit(self: &Arc<Slots>, address: IpAddr, now: Instant) -> Option<Slot> {
+    pub fn admit(self: &Arc<Slots>, address: IpAddr, now: Instant) -> Option<Slot> {
         let mut table = lock(&self.table);
         if table.entries.len() >= self.max + self.spare && !table.evict_for(None, address, now) {
             return None;
@@ -90,7 +90,7 @@ impl Slots {
 
 impl Slot {
     /// Counts the connection for its user. Returns `false` if it is rejected.
-    pub(super) fn log_in(&self, user: &str, now: Instant) -> bool {
+    pub fn log_in(&self, user: &str, now: Instant) -> bool {
         let mut table = lock(&self.slots.table);
         let Some(address) = table.entries.get(&self.id).map(|entry| entry.address) else { return false };
         if table.logged_in >= self.slots.max && !table.evict_for(Some(user), address, now) {
@@ -102,13 +102,13 @@ impl Slot {
     }
 
     /// The connection is busy until the result is dropped.
-    pub(super) fn mark_busy(&self) -> BusyGuard {
+    pub fn mark_busy(&self) -> BusyGuard {
         lock(&self.activity.usage).in_progress += 1;
         BusyGuard(Arc::clone(&self.activity))
     }
 
     /// Returns once the connection must be closed.
-    pub(super) async fn wait_for_eviction(&self) {
+    pub async fn wait_for_eviction(&self) {
         self.activity.evicted.notified().await;
     }
 }

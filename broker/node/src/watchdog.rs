@@ -13,28 +13,28 @@ const STALL_TIME: Duration = Duration::from_secs(30);
 
 /// Cheap to clone.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Watchdog {
+pub struct Watchdog {
     /// The thread whose response is awaited, and since when.
     awaited: Arc<Mutex<Option<(&'static str, Instant)>>>,
 }
 
 impl Watchdog {
     /// Describes the thread that has stalled, if one has.
-    pub(crate) fn find_stall(&self) -> Option<String> {
+    pub fn find_stall(&self) -> Option<String> {
         let (thread, since) = (*lock(&self.awaited))?;
         let stalled_for = since.elapsed();
         (stalled_for >= STALL_TIME).then(|| format!("{thread} has stalled for {} s", stalled_for.as_secs()))
     }
 
     /// Waits for the response to a ping of `thread`.
-    pub(crate) async fn wait_for(&self, thread: &'static str, response: impl Future<Output = ()>) {
+    pub async fn wait_for(&self, thread: &'static str, response: impl Future<Output = ()>) {
         *lock(&self.awaited) = Some((thread, Instant::now()));
         response.await;
         self.clear();
     }
 
     /// Ends the wait for a response.
-    pub(crate) fn clear(&self) {
+    pub fn clear(&self) {
         *lock(&self.awaited) = None;
     }
 }

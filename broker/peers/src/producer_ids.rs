@@ -11,7 +11,7 @@ use quire_protocol::{BrokerId, ErrorCode, ProducerId};
 use quire_shard::error::RequestError;
 use tokio::sync::Mutex;
 
-pub(crate) struct ProducerIds {
+pub struct ProducerIds {
     metadata: Arc<dyn Metadata>,
     broker: BrokerId,
     /// The unused ids. Locked while a block is requested, so that a burst of producers requests only one.
@@ -19,12 +19,12 @@ pub(crate) struct ProducerIds {
 }
 
 impl ProducerIds {
-    pub(crate) fn new(metadata: Arc<dyn Metadata>, broker: BrokerId) -> Arc<ProducerIds> {
+    pub fn new(metadata: Arc<dyn Metadata>, broker: BrokerId) -> Arc<ProducerIds> {
         Arc::new(ProducerIds { metadata, broker, block: Mutex::default() })
     }
 
     /// Returns an unused id. Fails if the block is exhausted and the controller allocates no other.
-    pub(crate) async fn allocate(&self) -> Result<ProducerId, RequestError> {
+    pub async fn allocate(&self) -> Result<ProducerId, RequestError> {
         let metadata = &self.metadata;
         let broker = self.broker;
         let mut block = self.block.lock().await;

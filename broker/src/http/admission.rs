@@ -17,9 +17,9 @@ use axum::response::{IntoResponse, Response};
 use axum::serve::IncomingStream;
 use quire_base::tasks::blocking;
 use quire_base::whole_file;
+use quire_node::config::Config;
 
 use super::connections::LimitedListener;
-use crate::config::Config;
 
 /// The addresses of a connection.
 #[derive(Clone, Copy)]

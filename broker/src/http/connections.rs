@@ -10,12 +10,11 @@ use axum::serve::Listener;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use quire_base::tcp::detect_dead_peer;
+use quire_node::slots::Slots;
 use quire_protocol::limits;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::Instant;
-
-use crate::listeners::slots::Slots;
 
 /// Accepts connections. The server has no logins, so a new connection may evict an old one.
 pub(super) struct LimitedListener {

@@ -18,17 +18,17 @@ use axum::{Json, Router};
 use quire_base::http::is_own_host;
 use quire_base::tasks::{blocking, spawn};
 use quire_engine::controller::image::Partition;
+use quire_handlers::context::Context;
+use quire_handlers::describe;
+use quire_node::progress::{StartPhase, StartProgress};
+use quire_node::shutdown::StopSignal;
 use quire_protocol::{CollectBTree, TopicId, TopicPartition, command, sentence};
+use quire_services::metrics::Page;
 use serde::Serialize;
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-use crate::handlers::context::Context;
-use crate::handlers::describe;
-use crate::metrics::Page;
-use crate::progress::{StartPhase, StartProgress};
-use crate::shutdown::StopSignal;
 use admission::{Ends, Refusal, admit};
 
 /// The running server. It ends when this is dropped.

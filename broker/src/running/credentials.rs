@@ -5,25 +5,26 @@ use std::path::Path;
 use std::sync::Arc;
 
 use quire_base::tasks::blocking;
+use quire_cluster::cluster::{self, Cluster, ClusterError, WaitLogger};
+use quire_cluster::raft::offline;
 use quire_engine::controller::{Image, Request};
 use quire_host::clock::SystemClock;
 use quire_host::metadata_log::{Metadata, ProposeError};
+use quire_node::config::Config;
+use quire_node::identity::{BrokerIdentity, DataDirectory};
+use quire_node::tls::authority::{self, Authority, Subject};
+use quire_node::tls::certificates::{ADMINISTRATOR, CertificatesError, Identity};
+use quire_node::tls::external::External;
+use quire_node::tls::live::Tls;
+use quire_node::tls::member::{self, BrokerCredentials};
+use quire_node::tls::peers::broker_subject;
+use quire_node::tls::signer::{Authorities, Signer};
+use quire_node::tls::{renewal, seal, tls_dir};
+use quire_peers::certificates::Certificates;
+use quire_peers::certificates::renewing::CertificateRenewal;
 use quire_storage::disk::{Disk, OsDisk};
 
 use super::error::StartError;
-use crate::cluster::{self, Cluster, ClusterError, WaitLogger};
-use crate::config::Config;
-use crate::identity::{BrokerIdentity, DataDirectory};
-use crate::raft::offline;
-use crate::tls::authority::{self, Authority, Subject};
-use crate::tls::certificates::{ADMINISTRATOR, CertificatesError, Identity};
-use crate::tls::external::External;
-use crate::tls::live::{Certificates, Tls};
-use crate::tls::member::{self, BrokerCredentials};
-use crate::tls::peers::broker_subject;
-use crate::tls::renewing::CertificateRenewal;
-use crate::tls::signer::{Authorities, Signer};
-use crate::tls::{renewal, seal, tls_dir};
 
 /// The TLS credentials of an administrator client.
 #[derive(Clone, PartialEq, Eq)]

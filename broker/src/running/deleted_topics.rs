@@ -7,11 +7,10 @@ use quire_engine::controller::brokers::usage::DiskSpace;
 use quire_engine::controller::image::Topic;
 use quire_engine::controller::topics::soft_deletion::DeletionRequest;
 use quire_engine::controller::{Image, Request};
+use quire_handlers::context::Context;
+use quire_handlers::{describe, resources};
 use quire_host::clock::Clock;
 use quire_protocol::{Timestamp, TopicId};
-
-use crate::handlers::context::Context;
-use crate::handlers::{describe, resources};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Soft-deleted topics leave a tenth of the disk free, or this much of a large one. `quire bench` leaves as much.

@@ -10,13 +10,12 @@ use std::time::Duration;
 
 use quire_base::tasks::{blocking, spawn, spawn_blocking};
 use quire_host::metadata_log::Metadata;
+use quire_node::findings::{Finding, Findings, Reporter};
+use quire_node::health_checks::Check;
 use quire_protocol::BrokerId;
 use quire_protocol::sync::lock;
 use quire_storage::disk::{Disk, OpenMode};
 use quire_storage::{FloorLevels, SpaceFloor};
-
-use crate::findings::{Finding, Findings, Reporter};
-use crate::health_checks::Check;
 
 const RESERVE_FILE: &str = "reserve";
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

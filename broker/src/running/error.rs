@@ -3,11 +3,11 @@
 use std::io;
 use std::net::SocketAddr;
 
-use crate::cluster::{BootstrapError, ClusterError};
-use crate::identity::DataDirectoryError;
-use crate::raft::standalone::ConversionError;
-use crate::tls::certificates::CertificatesError;
-use crate::tls::issuers::TlsError;
+use quire_cluster::cluster::{BootstrapError, ClusterError};
+use quire_cluster::raft::standalone::ConversionError;
+use quire_node::identity::DataDirectoryError;
+use quire_node::tls::certificates::CertificatesError;
+use quire_node::tls::issuers::TlsError;
 
 /// Why a broker did not start.
 #[derive(Debug, thiserror::Error)]

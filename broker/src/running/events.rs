@@ -2,11 +2,10 @@
 
 use std::time::Duration;
 
+use quire_cluster::cluster::ClusterView;
 use quire_engine::controller::Request;
 use quire_host::metadata_log::Metadata;
 use tokio::time::sleep;
-
-use crate::cluster::ClusterView;
 
 /// The pause while the cluster has no quorum.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);

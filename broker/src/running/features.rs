@@ -3,34 +3,36 @@
 use std::sync::{Arc, OnceLock};
 
 use quire_base::threads::spawn_task;
+use quire_cluster::cluster::{Cluster, ClusterOptions};
+use quire_cluster::status::BrokerStatus;
 use quire_engine::controller::Image;
 use quire_engine::group::GroupSettings;
+use quire_handlers::append_traces::Tracer;
+use quire_handlers::features::Features;
+use quire_handlers::group_gaps::GroupGaps;
+use quire_handlers::kept_positions::KeptPositions;
+use quire_handlers::{group_lag, login};
 use quire_host::metadata_log::Metadata;
+use quire_node::config::Config;
+use quire_node::shutdown::Stopping;
+use quire_node::tls::signer::Signer;
+use quire_node::traces::Exporter;
+use quire_peers::certificates::Certificates;
+use quire_peers::coordinator::Coordinators;
+use quire_peers::producer_ids::ProducerIds;
+use quire_peers::{replication, usage};
+use quire_services::archive::reader::ArchiveReader;
+use quire_services::archive::{self, ArchiveOptions};
+use quire_services::audit::{self, AuditLog, AuditWriter};
+use quire_services::key_layouts::KeyLayouts;
+use quire_services::metrics::Metrics;
+use quire_services::restore_point::RestorePoints;
+use quire_services::share::{ShareOptions, Shares};
+use quire_services::transactions::{self, Transactions};
+use quire_services::{elections, mirror, rebuild};
 use quire_shard::LatePartitions;
 
 use super::opening::OpenStorage;
-use crate::archive::reader::ArchiveReader;
-use crate::archive::{self, ArchiveOptions};
-use crate::audit::{self, AuditLog, AuditWriter};
-use crate::cluster::{Cluster, ClusterOptions};
-use crate::config::Config;
-use crate::coordinator::Coordinators;
-use crate::handlers::features::Features;
-use crate::handlers::group_gaps::GroupGaps;
-use crate::handlers::kept_positions::KeptPositions;
-use crate::handlers::{group_lag, login};
-use crate::key_layouts::KeyLayouts;
-use crate::metrics::Metrics;
-use crate::producer_ids::ProducerIds;
-use crate::restore_point::RestorePoints;
-use crate::share::{ShareOptions, Shares};
-use crate::shutdown::Stopping;
-use crate::status::BrokerStatus;
-use crate::tls::live::Certificates;
-use crate::tls::signer::Signer;
-use crate::traces::{Exporter, Tracer};
-use crate::transactions::{self, Transactions};
-use crate::{elections, mirror, peers, rebuild, replication, usage};
 
 /// The handles of the first stage.
 pub(super) struct EarlyFeatures {
@@ -61,7 +63,7 @@ pub(super) fn start_early(
         signer: Arc::new(Signer::new(identity.cluster_id.clone(), member.seal_key.clone())),
         metadata: Arc::new(cluster.metadata.clone()),
     });
-    peers::certificates::serve(&cluster.peers, certificates.clone());
+    quire_peers::certificates::requests::serve(&cluster.peers, certificates.clone());
     let status = cluster.status(partitions.clone());
     status.serve();
     usage::serve(&cluster.peers, settings.broker.data_dir.clone(), partitions.clone());

@@ -7,18 +7,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quire_base::tasks::{blocking, spawn_blocking};
+use quire_cluster::cluster::Cluster;
 use quire_engine::controller::Image;
 use quire_host::metadata_log::Metadata;
+use quire_node::config::Config;
+use quire_node::findings::{Finding, Reporter};
+use quire_node::health_checks::Check;
+use quire_node::identity::DataDirectoryError;
 use quire_protocol::{BrokerId, sentence};
 use quire_shard::ShardMetrics;
 use quire_storage::disk::{Disk, OpenMode};
 use quire_storage::{Journal, JournalOptions};
-
-use crate::cluster::Cluster;
-use crate::config::Config;
-use crate::findings::{Finding, Reporter};
-use crate::health_checks::Check;
-use crate::identity::DataDirectoryError;
 
 /// How often the marker advances. After a power loss, damage to later commits looks like a torn write.
 const MARKER_INTERVAL: Duration = Duration::from_secs(1);

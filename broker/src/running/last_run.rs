@@ -11,14 +11,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use quire_base::tasks::blocking;
+use quire_cluster::cluster::Cluster;
 use quire_engine::controller::Image;
+use quire_node::findings::{Finding, PARTITION_LIST_START, list_partitions};
+use quire_node::health_checks::Check;
+use quire_node::process;
 use quire_protocol::{BrokerId, PartitionIndex, TRANSACTIONS_TOPIC};
 use quire_storage::disk::{Disk, OpenMode};
-
-use crate::cluster::Cluster;
-use crate::findings::{Finding, PARTITION_LIST_START, list_partitions};
-use crate::health_checks::Check;
-use crate::process;
 
 const PREFIX: &str = "running-";
 const UNREPORTED: &str = "running-unreported";

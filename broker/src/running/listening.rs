@@ -3,10 +3,11 @@
 use std::io;
 use std::net::SocketAddr;
 
+use quire_kafka_listener::KafkaListener;
+use quire_node::config::{Config, KafkaSecurity};
+
 use super::error::StartError;
-use crate::config::{Config, KafkaSecurity};
-use crate::listeners::http::AdminListener;
-use crate::listeners::kafka::KafkaListener;
+use crate::http::AdminListener;
 
 pub(super) async fn bind_admin(settings: &Config) -> Result<Option<(AdminListener, SocketAddr)>, StartError> {
     let Some(address) = settings.admin_listen else { return Ok(None) };

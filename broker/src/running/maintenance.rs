@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quire_base::tasks::blocking;
+use quire_handlers::context::Context;
+use quire_handlers::resources;
 use quire_host::clock::Clock;
+use quire_node::process;
 
 use super::outages::Outages;
 use super::stalled_replicas::StalledReplicas;
-use crate::handlers::context::Context;
-use crate::handlers::resources;
-use crate::process;
 
 const INTERVAL: Duration = Duration::from_secs(5);
 

@@ -3,6 +3,10 @@
 //! Steps that can fail for external reasons come first, so that a locked directory, a port in use or a
 //! damaged certificate is reported before any log is opened.
 
+#[cfg(test)]
+mod audit_tests;
+#[cfg(test)]
+mod coordinator_tests;
 mod credentials;
 mod deleted_topics;
 mod disk_space;
@@ -18,7 +22,7 @@ mod old_cluster_tests;
 mod opening;
 mod outages;
 #[cfg(test)]
-pub(crate) mod shard_tests;
+mod shard_tests;
 mod stalled_replicas;
 mod thread_delay;
 mod thread_pings;
@@ -31,30 +35,31 @@ use std::time::{Duration, Instant};
 
 use quire_base::tasks::{blocking, spawn};
 use quire_base::threads;
+use quire_cluster::cluster;
 use quire_engine::controller::Image;
 use quire_engine::controller::image::Acl;
 use quire_engine::controller::image::tokens::TokenIssuer;
+use quire_handlers::context::{Context, MemoryBudgets};
+use quire_handlers::features::Features;
 use quire_host::clock::{Clock, SystemClock};
 use quire_host::metadata_log::{Metadata, ProposalThrottle};
+use quire_kafka_listener::KafkaServer;
+use quire_native_listener::{NativeListener, NativeServer};
+use quire_node::config::{Config, local_connect_address};
+use quire_node::descriptors;
+use quire_node::progress::{StartPhase, StartProgress};
+use quire_node::shutdown::{ActiveCount, ShutdownReport, StopBudget, StopSignal, Stopping};
+use quire_node::tls::clients;
+use quire_node::tls::token::JoinToken;
+use quire_peers::replication::handover::announce_stop;
 use quire_protocol::{BrokerId, limits};
+use quire_services::audit::Event;
+use quire_services::metrics::Metrics;
 use quire_storage::disk::Disk;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use crate::audit::Event;
-use crate::config::{Config, local_connect_address};
-use crate::handlers::context::{Context, MemoryBudgets};
-use crate::handlers::features::Features;
-use crate::listeners::http::AdminServer;
-use crate::listeners::kafka::{self, KafkaServer};
-use crate::listeners::native::{NativeListener, NativeServer};
-use crate::metrics::Metrics;
-use crate::progress::{StartPhase, StartProgress};
-use crate::replication::handover::announce_stop;
-use crate::shutdown::{ActiveCount, ShutdownReport, StopBudget, StopSignal, Stopping};
-use crate::tls::clients;
-use crate::tls::token::JoinToken;
-use crate::{cluster, descriptors};
+use crate::http::AdminServer;
 use credentials::{open_data_directory, set_up_tls};
 use listening::{bind_admin, bind_kafka};
 use opening::{ClosedLogs, LogOpener, OpenStorage};
@@ -134,7 +139,7 @@ impl Running {
         native.bind_tcp(&settings.network);
 
         let admin = admin.map(|(listener, _)| listener.serve(progress.clone()));
-        let metrics = Metrics::new();
+        let metrics = Metrics::register();
         metrics.start_time.set(clock.now().wall.0 as f64 / 1000.0);
         let advertised = settings.network.advertise.clone().unwrap_or_else(|| local_connect_address(address));
         let opening = LogOpener {
@@ -174,7 +179,11 @@ impl Running {
             context.stopping.clone(),
         ));
         let native = native.serve(&context);
-        let kafka = kafka::serve(kafka.into_iter().map(|(listener, _)| listener).collect(), &context, &disk);
+        let kafka = quire_kafka_listener::serve(
+            kafka.into_iter().map(|(listener, _)| listener).collect(),
+            &context,
+            &disk,
+        );
 
         // From here on, dropping `running` closes the logs, even if the caller cancels.
         let mut running = Running {
@@ -361,11 +370,11 @@ fn handler_context(
         metadata: Arc::new(logs.cluster.metadata.clone()),
         partitions: logs.shards.partitions(),
         metrics,
-        streams: ActiveCount::new(),
-        connections: ActiveCount::new(),
-        tcp_connections: ActiveCount::new(),
-        quic_connections: ActiveCount::new(),
-        client_connections: ActiveCount::new(),
+        streams: ActiveCount::default(),
+        connections: ActiveCount::default(),
+        tcp_connections: ActiveCount::default(),
+        quic_connections: ActiveCount::default(),
+        client_connections: ActiveCount::default(),
         stopping,
         is_alive: logs.cluster.watch_session(),
         cluster: logs.cluster.view.clone(),

@@ -7,15 +7,15 @@ use std::sync::Arc;
 
 use anyhow::{Result, bail};
 use quire_host::clock::SystemClock;
+use quire_node::config::HostPort;
+use quire_node::tls::live::Tls;
+use quire_peers::peers::{OldBroker, Peers, PeersOptions};
 use quire_protocol::BrokerId;
 use quire_storage::disk::OsDisk;
 use quire_test_support::unpack_fixture;
 use tokio::runtime::Handle;
 
 use super::credentials::open_data_directory;
-use crate::config::HostPort;
-use crate::peers::{OldBroker, Peers, PeersOptions};
-use crate::tls::live::Tls;
 use crate::{Broker, Config};
 
 /// The fixture that 0.1.6 wrote.

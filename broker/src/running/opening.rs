@@ -4,10 +4,20 @@ use std::sync::Arc;
 
 use quire_base::random::random;
 use quire_base::tasks::blocking;
+use quire_cluster::cluster::{Cluster, ClusterOptions, refuse_old_cluster};
 use quire_engine::controller::image::KafkaAddress;
 use quire_engine::controller::{Level, RegisterBroker};
 use quire_host::clock::SystemClock;
 use quire_host::metadata_log::Metadata;
+use quire_node::config::{Config, HostPort};
+use quire_node::directory_mark::DirectoryMark;
+use quire_node::identity::DataDirectory;
+use quire_node::progress::{StartPhase, StartProgress};
+use quire_node::shutdown::StopBudget;
+use quire_node::tls::live::Tls;
+use quire_node::tls::member::BrokerCredentials;
+use quire_peers::replication;
+use quire_services::metrics::Metrics;
 use quire_shard::{LatePartitions, Outgoing, ScrubOptions, Shards, ShardsOptions};
 use quire_storage::disk::Disk;
 use quire_storage::{Journal, SpaceFloor};
@@ -20,16 +30,6 @@ use super::features::{self, EarlyFeatures};
 use super::journal::OpenJournal;
 use super::last_run::{RunMark, leads_at_once};
 use super::{events, unreadable_logs};
-use crate::cluster::{Cluster, ClusterOptions, refuse_old_cluster};
-use crate::config::{Config, HostPort};
-use crate::directory_mark::DirectoryMark;
-use crate::identity::DataDirectory;
-use crate::metrics::Metrics;
-use crate::progress::{StartPhase, StartProgress};
-use crate::replication;
-use crate::shutdown::StopBudget;
-use crate::tls::live::Tls;
-use crate::tls::member::BrokerCredentials;
 
 /// The components that hold open files.
 pub(super) struct OpenStorage {
@@ -196,8 +196,8 @@ impl LogOpener<'_> {
             deletion_grace: self.settings.broker.deletion_grace,
             replica_lag: self.settings.cluster.replica_lag,
             fetch_bytes: self.settings.memory.replica_bytes,
-            open_logs_max: crate::descriptors::open_logs_max(),
-            open_segments_max: crate::descriptors::open_segments_max(),
+            open_logs_max: quire_node::descriptors::open_logs_max(),
+            open_segments_max: quire_node::descriptors::open_segments_max(),
             producer_bytes: self.settings.memory.producer_bytes,
             scrub: ScrubOptions {
                 bytes_per_second: self.settings.broker.scrub.bytes_per_second,

@@ -4,10 +4,9 @@
 use std::collections::BTreeSet;
 
 use quire_engine::controller::Image;
+use quire_handlers::outages::find_outages;
+use quire_node::findings::{Findings, Reporter};
 use quire_protocol::CollectBTree;
-
-use crate::findings::{Findings, Reporter};
-use crate::handlers::outages::find_outages;
 
 #[derive(Default)]
 pub(super) struct Outages {

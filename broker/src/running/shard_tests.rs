@@ -8,6 +8,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use quire_cluster::raft::{
+    self, Member, RaftMetadata, RaftMetadataOptions, Timing, Transport, TransportError,
+};
 use quire_engine::controller::brokers::slowness::SlownessLimits;
 use quire_engine::controller::{AlterTopic, CreateTopic, Image, RegisterBroker, Request, Response};
 use quire_host::clock::SystemClock;
@@ -23,8 +26,6 @@ use quire_storage::remove_log;
 use quire_test_support::HANG_TIMEOUT;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::timeout;
-
-use crate::raft::{self, Member, RaftMetadata, RaftMetadataOptions, Timing, Transport, TransportError};
 
 const RETENTION_INTERVAL: Duration = Duration::from_secs(10);
 /// Maximum batches in flight on one stream.

@@ -5,11 +5,10 @@ use std::time::Duration;
 
 use quire_engine::Time;
 use quire_engine::controller::Image;
+use quire_handlers::context::Context;
+use quire_node::findings::{Finding, Reporter, RoundedDuration};
+use quire_node::health_checks::Check;
 use quire_protocol::{BrokerId, CollectBTree, Offset, TopicPartition, command, sentence};
-
-use crate::findings::{Finding, Reporter, RoundedDuration};
-use crate::handlers::context::Context;
-use crate::health_checks::Check;
 
 /// A replica has stalled if its log end has not moved for this long, and no other replica of the broker catches up.
 const STALL_TIME: Duration = Duration::from_secs(60);

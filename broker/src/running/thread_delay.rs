@@ -3,9 +3,8 @@
 use std::time::Duration;
 
 use metrics::Histogram;
+use quire_node::shutdown::Stopping;
 use tokio::time::{Instant, timeout_at};
-
-use crate::shutdown::Stopping;
 
 /// A sample falls short of the time for which the threads were held by at most this.
 const INTERVAL: Duration = Duration::from_millis(50);
@@ -24,14 +23,14 @@ pub(super) async fn run(held_seconds: Histogram, mut stopping: Stopping) {
 #[cfg(test)]
 mod tests {
     use futures_util::FutureExt;
+    use quire_node::shutdown::StopSignal;
+    use quire_services::metrics::Metrics;
 
     use super::*;
-    use crate::metrics::Metrics;
-    use crate::shutdown::StopSignal;
 
     #[tokio::test(start_paused = true)]
     async fn time_in_which_the_task_cannot_run_is_recorded() {
-        let (metrics, (_signal, stopping)) = (Metrics::new(), StopSignal::new());
+        let (metrics, (_signal, stopping)) = (Metrics::register(), StopSignal::new());
         let mut task = Box::pin(run(metrics.network_threads_held_seconds.clone(), stopping));
         task.as_mut().now_or_never();
         tokio::time::advance(INTERVAL + Duration::from_secs(2)).await;

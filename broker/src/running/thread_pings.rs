@@ -4,10 +4,9 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quire_handlers::context::Context;
+use quire_node::watchdog::Watchdog;
 use tokio::time::{sleep, timeout};
-
-use crate::handlers::context::Context;
-use crate::watchdog::Watchdog;
 
 const PING_INTERVAL: Duration = Duration::from_secs(2);
 

@@ -3,14 +3,13 @@
 use std::time::Duration;
 
 use quire_base::tasks::blocking;
+use quire_cluster::cluster::ClusterView;
 use quire_host::metadata_log::Metadata;
+use quire_node::findings::{Finding, Reporter};
+use quire_node::health_checks::Check;
 use quire_protocol::sentence;
 use quire_shard::Partitions;
 use tokio::time::sleep;
-
-use crate::cluster::ClusterView;
-use crate::findings::{Finding, Reporter};
-use crate::health_checks::Check;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// A check ends after this many unreadable logs, because each failed read of a bad disk can take seconds.

@@ -6,8 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use quire_broker::config::FirstStart;
-use quire_broker::{Broker, Config, DataDirectoryError, StartError, StartPhase, StartProgress};
+use quire_broker::{Broker, Config, DataDirectoryError, StartError};
+use quire_node::config::FirstStart;
+use quire_node::progress::{StartPhase, StartProgress};
 use quire_storage::disk::OsDisk;
 use quire_test_support::relay::{Conditions, Direction, Relay};
 use quire_test_support::{EmbeddedCluster, reserve_address, wait_until};

@@ -8,8 +8,9 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use quinn::{AsyncUdpSocket, Runtime, TokioRuntime};
-use quire_broker::config::{FirstStart, HostPort};
-use quire_broker::{Broker, JoinToken, Sockets, StartError};
+use quire_broker::{Broker, JoinToken, StartError};
+use quire_node::config::{FirstStart, HostPort};
+use quire_node::net::sockets::Sockets;
 use quire_protocol::rpc::control::{DescribeClusterRequest, request, response};
 use quire_protocol::sync::lock;
 use quire_storage::disk::{Disk, OsDisk};

@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use quire_broker::config::HostPort;
 use quire_broker::{Broker, Config};
+use quire_node::config::HostPort;
 use quire_protocol::rpc::control::{CheckInSyncRequest, request, response};
 use quire_protocol::stream::Answer;
 use quire_protocol::{Offset, TopicPartition};

@@ -3,9 +3,9 @@
 use std::path::Path;
 
 use anyhow::Result;
-use quire_broker::config::BucketUrl;
 use quire_broker::{Broker, Config};
 use quire_client::{Acl, AclOperation, Admin, Client, ErrorCode, NewTopic, Profile};
+use quire_node::config::BucketUrl;
 use quire_test_support::{EmbeddedCluster, wait_until};
 
 use crate::support::{connect, record};

@@ -1,9 +1,9 @@
 //! Starting, describing and promoting mirrors, with one broker as the source of another.
 
-use quire_broker::mirror_source::SourceSettings;
 use quire_broker::{Broker, Config};
 use quire_client::mirror::{MirrorState, StartOptions, TopicSelection};
 use quire_client::{Acl, AclOperation, Client, ErrorCode, NewTopic, Offset, Profile};
+use quire_node::mirror_source::SourceSettings;
 use quire_test_support::{HANG_TIMEOUT, wait_until};
 use tempfile::TempDir;
 use tokio::time::timeout;

@@ -4,9 +4,9 @@ use std::os::unix::fs::PermissionsExt;
 use std::sync::mpsc;
 
 use anyhow::{Context, Result};
-use quire_broker::config::PrincipalRule;
 use quire_broker::{Broker, Config};
 use quire_client::{Acl, AclOperation, Client, Error, ErrorCode, Position, Profile, Transport};
+use quire_node::config::PrincipalRule;
 use quire_test_support::wait_within;
 use quire_testing::TestBroker;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};

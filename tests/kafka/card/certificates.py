@@ -115,7 +115,7 @@ class CompanyBroker(Quire):
             "QUIRE_TLS_CLIENT_AUTHORITIES": str(self.company.file("trusted.pem")),
             "QUIRE_TLS_PRINCIPAL_MAPPING_RULES": RULES,
             "QUIRE_AUDIT_ENABLED": "true",
-            "RUST_LOG": "info,quire_broker::metrics=debug",
+            "RUST_LOG": "info,quire_services::metrics=debug",
         }
         self.start_broker(1, "--data", self.folder / "data", "--listen", "127.0.0.1:0", "--no-admin", variables=variables)
         self.import_profile("data")

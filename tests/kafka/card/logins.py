@@ -33,7 +33,7 @@ class OAuthCluster(SecuredCluster):
             "QUIRE_OAUTH_AUTHORITIES": str(self.issuer.authority),
             "QUIRE_OAUTH_PRINCIPAL_CLAIM": "azp",
             "QUIRE_OAUTH_LEEWAY_MS": f"{LEEWAY_SECONDS}s",
-            "RUST_LOG": "info,quire_broker::listeners::kafka=trace,quire_broker::oauth=trace,quire_broker::metrics=debug",
+            "RUST_LOG": "info,quire_kafka_listener=trace,quire_node::oauth=trace,quire_services::metrics=debug",
         }
         super().start()
 

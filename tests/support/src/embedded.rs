@@ -6,8 +6,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use quire_broker::config::{FirstStart, HostPort};
-use quire_broker::{Broker, Builder, Config, StartError};
+use quire_broker::{Broker, Builder, Config, FirstStart, HostPort, StartError};
 use tempfile::TempDir;
 
 use crate::poll::HANG_TIMEOUT;

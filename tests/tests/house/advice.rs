@@ -24,15 +24,16 @@ const SUBCOMMANDS: &[&str] = &[
     "user",
 ];
 /// `ErrorCode::advice_sentence` names the commands of the table, and the probe's sentences are for no invocation with flags.
-const FIXED_SENTENCES: &[&str] = &["protocol/src/error_code.rs", "broker/src/kafka_probe.rs"];
+const FIXED_SENTENCES: &[&str] = &["protocol/src/error_code.rs", "broker/node/src/kafka_probe.rs"];
 /// These files write commands into strings. `Halt::sentence` restores those of the first two; the others need no cluster's flags.
 const PLAIN_TEXTS: &[&str] = &[
     "broker/engine/src/controller/mirrors/selection.rs",
     "broker/engine/src/mirror/halts.rs",
-    "broker/src/cluster/join/",
-    "broker/src/listeners/kafka/",
-    "broker/src/raft/",
-    "broker/src/tls/",
+    "broker/cluster/src/cluster/join/",
+    "broker/kafka-listener/",
+    "broker/cluster/src/raft/",
+    "broker/node/src/tls/",
+    "broker/peers/src/certificates/",
     "broker/storage/",
     "client/src/error/profile.rs",
 ];

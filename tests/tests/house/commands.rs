@@ -270,12 +270,8 @@ fn the_manual_names_only_broker_options_that_exist() {
     let sample: toml::Table = read("config/quire.toml").parse().expect("the sample is TOML");
     let mut wrong = Vec::new();
     // The actions of the audit log look like options too.
-    let audit_sources: Vec<_> = shipped_files("broker/src/")
-        .into_iter()
-        .filter(|file| {
-            file.path.starts_with("broker/src/audit/") || file.path.starts_with("broker/src/handlers/")
-        })
-        .collect();
+    let audit_sources: Vec<_> =
+        ["broker/services/src/audit/", "broker/handlers/"].into_iter().flat_map(shipped_files).collect();
     let is_action =
         |code: &str| audit_sources.iter().any(|file| read(&file.path).contains(&format!("{code:?}")));
     // The values of the Helm chart look like options, and so does MirrorMaker's name for a copied topic.

@@ -9,9 +9,9 @@ const CRATE_ROOT: &str = "lib";
 
 #[test]
 fn modules_have_no_import_cycles() {
-    for folder in ["client/src/", "tools/src/", "tools/admin/src/"] {
+    for folder in ["client/src/", "tools/admin/src/", "tools/records/src/", "tools/serve/src/"] {
         let mut imports = module_imports(folder);
-        assert!(imports.values().filter(|used| !used.is_empty()).count() > 10, "{folder}: {imports:?}");
+        assert!(imports.values().filter(|used| !used.is_empty()).count() > 5, "{folder}: {imports:?}");
         // A module that imports nothing, or is not imported, is in no cycle.
         loop {
             let before = imports.clone();

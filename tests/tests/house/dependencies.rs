@@ -82,19 +82,133 @@ const CRATE_RULES: &[CrateRules] = &[
         may_not_touch: &["memmap2", "axum", "quinn", "rustls", "openraft"],
     },
     CrateRules {
-        folder: "broker",
+        folder: "broker/node",
         may_use: &[
-            "quire-base",
-            "quire-kafka",
-            "quire-host",
-            "quire-shard",
             "quire-protocol",
             "quire-transport",
             "quire-engine",
             "quire-storage",
             "quire-archive",
+            "quire-base",
+            "quire-kafka",
         ],
-        may_not_touch: &["memmap2"],
+        may_not_touch: &["memmap2", "axum", "openraft"],
+    },
+    CrateRules {
+        folder: "broker/peers",
+        may_use: &[
+            "quire-protocol",
+            "quire-transport",
+            "quire-engine",
+            "quire-storage",
+            "quire-base",
+            "quire-host",
+            "quire-shard",
+            "quire-node",
+        ],
+        may_not_touch: &["memmap2", "axum", "openraft"],
+    },
+    CrateRules {
+        folder: "broker/cluster",
+        may_use: &[
+            "quire-protocol",
+            "quire-engine",
+            "quire-storage",
+            "quire-base",
+            "quire-host",
+            "quire-shard",
+            "quire-node",
+            "quire-peers",
+        ],
+        may_not_touch: &["memmap2", "axum"],
+    },
+    CrateRules {
+        folder: "broker/services",
+        may_use: &[
+            "quire-protocol",
+            "quire-engine",
+            "quire-storage",
+            "quire-archive",
+            "quire-base",
+            "quire-host",
+            "quire-shard",
+            "quire-node",
+            "quire-peers",
+            "quire-cluster",
+        ],
+        may_not_touch: &["memmap2", "axum", "quinn", "openraft"],
+    },
+    CrateRules {
+        folder: "broker/handlers",
+        may_use: &[
+            "quire-protocol",
+            "quire-transport",
+            "quire-engine",
+            "quire-storage",
+            "quire-archive",
+            "quire-base",
+            "quire-kafka",
+            "quire-host",
+            "quire-shard",
+            "quire-node",
+            "quire-peers",
+            "quire-cluster",
+            "quire-services",
+        ],
+        may_not_touch: &["memmap2", "axum", "quinn", "openraft", "kafka-protocol"],
+    },
+    CrateRules {
+        folder: "broker/kafka-listener",
+        may_use: &[
+            "quire-protocol",
+            "quire-transport",
+            "quire-engine",
+            "quire-storage",
+            "quire-base",
+            "quire-kafka",
+            "quire-host",
+            "quire-shard",
+            "quire-node",
+            "quire-cluster",
+            "quire-services",
+            "quire-handlers",
+        ],
+        may_not_touch: &["memmap2", "axum", "quinn", "openraft"],
+    },
+    CrateRules {
+        folder: "broker/native-listener",
+        may_use: &[
+            "quire-protocol",
+            "quire-transport",
+            "quire-engine",
+            "quire-base",
+            "quire-host",
+            "quire-shard",
+            "quire-node",
+            "quire-peers",
+            "quire-services",
+            "quire-handlers",
+        ],
+        may_not_touch: &["memmap2", "axum", "openraft"],
+    },
+    CrateRules {
+        folder: "broker",
+        may_use: &[
+            "quire-protocol",
+            "quire-engine",
+            "quire-storage",
+            "quire-base",
+            "quire-host",
+            "quire-shard",
+            "quire-node",
+            "quire-peers",
+            "quire-cluster",
+            "quire-services",
+            "quire-handlers",
+            "quire-kafka-listener",
+            "quire-native-listener",
+        ],
+        may_not_touch: &["memmap2", "openraft"],
     },
     CrateRules {
         folder: "client",
@@ -141,29 +255,60 @@ const CRATE_RULES: &[CrateRules] = &[
         folder: "tools/admin",
         may_use: &[
             "quire-protocol",
-            "quire-storage",
+            "quire-engine",
             "quire-archive",
             "quire-base",
-            "quire-broker",
+            "quire-node",
             "quire-client",
             "quire-command",
         ],
         may_not_touch: FORBIDDEN_IN_TOOLS,
     },
     CrateRules {
-        folder: "tools",
+        folder: "tools/records",
         may_use: &[
-            "quire-admin",
             "quire-protocol",
             "quire-storage",
+            "quire-node",
+            "quire-cluster",
+            "quire-client",
+            "quire-command",
+            "quire-admin",
+        ],
+        may_not_touch: FORBIDDEN_IN_TOOLS,
+    },
+    CrateRules {
+        folder: "tools/serve",
+        may_use: &[
+            "quire-protocol",
+            "quire-storage",
+            "quire-archive",
             "quire-base",
+            "quire-node",
+            "quire-cluster",
             "quire-broker",
             "quire-client",
             "quire-command",
+            "quire-admin",
+            "quire-records",
+            "quire-console",
             "quire-drill",
             "quire-bench",
-            "quire-archive",
-            "quire-console",
+        ],
+        may_not_touch: FORBIDDEN_IN_TOOLS,
+    },
+    CrateRules {
+        folder: "tools",
+        may_use: &[
+            "quire-transport",
+            "quire-base",
+            "quire-client",
+            "quire-command",
+            "quire-admin",
+            "quire-records",
+            "quire-serve",
+            "quire-drill",
+            "quire-bench",
         ],
         may_not_touch: FORBIDDEN_IN_TOOLS,
     },
@@ -182,25 +327,16 @@ const CRATE_RULES: &[CrateRules] = &[
     },
 ];
 
-/// Each of these crates, and the only crates with rules that may depend on it, directly or through others. An edit compiles them again.
-const DEPENDENTS: &[(&str, &[&str])] = &[
-    ("quire-broker", &["client/testing", "tools/admin", "tools"]),
+/// Each of these crates, and crates that must not depend on it, not even through others. An edit then does not compile them again.
+const INDEPENDENT: &[(&str, &[&str])] = &[
+    ("quire-services", &["tools/records"]),
+    ("quire-shard", &["tools/admin", "tools/bench"]),
+    ("quire-console", &["tools/bench"]),
+    ("quire-kafka", &["tests/simulator"]),
     (
         "quire-engine",
-        &[
-            "broker/kafka",
-            "broker/host",
-            "broker/shard",
-            "broker",
-            "client/testing",
-            "tools/bench",
-            "tools/admin",
-            "tools",
-            "tests/simulator",
-        ],
+        &["client", "broker/archive", "broker/base", "tools/command", "tools/console", "tools/drill"],
     ),
-    ("quire-kafka", &["broker", "client/testing", "tools/bench", "tools/admin", "tools"]),
-    ("quire-shard", &["broker", "client/testing", "tools/admin", "tools", "tests/simulator"]),
 ];
 
 fn read_manifest(folder: &str) -> Table {
@@ -240,10 +376,14 @@ fn depends_on(folder: &str, wanted: &str, workspace: &Value) -> bool {
 #[test]
 fn indirect_dependencies_follow_the_arrows() {
     let workspace = &read_manifest(".")["workspace"];
-    for (name, allowed) in DEPENDENTS {
-        let folders = CRATE_RULES.iter().map(|krate| krate.folder);
-        let dependents: Vec<_> = folders.filter(|folder| depends_on(folder, name, workspace)).collect();
-        assert_eq!(dependents, *allowed, "these depend on {name}: see the arrows in ARCHITECTURE.md");
+    for (name, folders) in INDEPENDENT {
+        assert!(depends_on("tools", name, workspace), "the program has {name}");
+        for folder in *folders {
+            assert!(
+                !depends_on(folder, name, workspace),
+                "{folder} depends on {name}: see the arrows in ARCHITECTURE.md"
+            );
+        }
     }
 }
 

@@ -6,12 +6,13 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 use anyhow::{Context, Result};
-use quire_broker::config::{BucketUrl, HostPort};
-use quire_broker::mirror_source::SourceSettings;
-use quire_broker::{Broker, Config, KafkaProbe};
+use quire_broker::{Broker, Config, HostPort};
 use quire_client::mirror::{StartOptions, TopicSelection};
 use quire_client::quota::{QuotaChange, QuotaEntity, QuotaKind};
 use quire_client::{Acl, AclOperation, Client, NewTopic, Record};
+use quire_node::config::BucketUrl;
+use quire_node::kafka_probe::KafkaProbe;
+use quire_node::mirror_source::SourceSettings;
 use quire_protocol::{Offset, PartitionIndex, TopicId, TopicPartition};
 use quire_test_support::{EmbeddedCluster, HANG_TIMEOUT, Retry, http_get, wait_until};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

@@ -18,11 +18,20 @@ const CRATE_FOLDERS: &[&str] = &[
     "broker/kafka/",
     "broker/host/",
     "broker/shard/",
+    "broker/node/",
+    "broker/peers/",
+    "broker/cluster/",
+    "broker/services/",
+    "broker/handlers/",
+    "broker/kafka-listener/",
+    "broker/native-listener/",
     "broker/",
     "client/",
     "client/testing/",
     "tools/",
     "tools/admin/",
+    "tools/records/",
+    "tools/serve/",
     "tools/command/",
     "tools/schema/",
     "tools/console/",
@@ -187,19 +196,19 @@ fn file_access_goes_through_the_disk_trait() {
 
     // Process statistics and the table of sockets are not stored data.
     let own_files = [
-        "broker/src/config/",
-        "broker/src/tls/",
-        "broker/src/process.rs",
+        "broker/node/src/config/",
+        "broker/node/src/tls/",
+        "broker/node/src/process.rs",
         "broker/base/src/cgroup.rs",
         "broker/base/src/socket_owner.rs",
         "broker/base/src/whole_file.rs",
     ];
-    let broker: Vec<_> =
-        ["broker/src/", "broker/base/src/", "broker/kafka/src/", "broker/host/src/", "broker/shard/src/"]
-            .into_iter()
-            .flat_map(shipped_files)
-            .filter(|file| !own_files.iter().any(|allowed| file.path.starts_with(allowed)))
-            .collect();
+    let is_above_storage =
+        |path: &str| !["broker/storage/", "broker/archive/"].iter().any(|folder| path.starts_with(folder));
+    let mut broker = shipped_files("broker/");
+    broker.retain(|file| {
+        is_above_storage(&file.path) && !own_files.iter().any(|allowed| file.path.starts_with(allowed))
+    });
     assert_none("the broker reaches files through storage", violating_lines(&broker, is_file_access));
 }
 
@@ -255,7 +264,7 @@ fn shipped_code_has_no_unwrap() {
 #[test]
 fn no_port_is_released_and_bound_later() {
     // The broker picks another port if this one is taken.
-    let retries = "broker/src/peers/port.rs";
+    let retries = "broker/peers/src/peers/port.rs";
     let keeps_only_address = |statement: &str| {
         let after_bind = statement.split_once(concat!("::bi", "nd(")).map(|(_, rest)| rest);
         after_bind.is_some_and(|rest| rest.contains(".local_addr()") && !rest.contains('{'))
@@ -346,7 +355,7 @@ fn files_with_records_or_credentials_are_private() {
         "tools/bench/src/html/mod.rs",
         "tools/command/src/schema/settings.rs",
         "tools/drill/src/",
-        "tools/src/kubernetes.rs",
+        "tools/serve/src/kubernetes.rs",
         "tools/src/man_pages.rs",
     ];
     let mut files = shipped_sources();

@@ -9,8 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use quire_broker::config::FirstStart;
-use quire_broker::{Broker, Config};
+use quire_broker::{Broker, Config, FirstStart};
 use quire_client::{Client, NewTopic, PartitionIndex, Position, Record};
 use quire_engine::{Random, SplitMix64};
 use quire_test_support::{EmbeddedCluster, EmbeddedNode, Retry, http_get, reserve_address, wait_until};

@@ -5,8 +5,6 @@ use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
 use futures_util::future::try_join_all;
-use quire_broker::config::BucketUrl;
-use quire_broker::mirror_source::SourceSettings;
 use quire_broker::{Broker, Config};
 use quire_client::mirror::{StartOptions, TopicSelection};
 use quire_client::{
@@ -14,6 +12,8 @@ use quire_client::{
     PartitionIndex, Partitioner, Record, Timestamp, TopicAlteration,
 };
 use quire_engine::SplitMix64;
+use quire_node::config::BucketUrl;
+use quire_node::mirror_source::SourceSettings;
 use quire_test_support::unpack_fixture;
 
 use crate::support::{TIMEOUT, until};

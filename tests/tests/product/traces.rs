@@ -6,9 +6,9 @@ use std::sync::{Arc, Mutex};
 
 use anyhow::{Context, Result, ensure};
 use prost::Message;
-use quire_broker::traces::TraceParent;
-use quire_broker::traces::otlp::{Attribute, Request, Span};
 use quire_client::{Client, Compression, Header, Record, Timestamp};
+use quire_node::traces::TraceParent;
+use quire_node::traces::otlp::{Attribute, Request, Span};
 use quire_protocol::batch::BatchBuilder;
 use quire_test_support::{http_get, reserve_address};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};

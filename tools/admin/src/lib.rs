@@ -11,6 +11,7 @@ pub mod cluster;
 pub mod group;
 pub mod kafka;
 pub mod mirror;
+pub mod ping;
 pub mod profile;
 pub mod question;
 pub mod quota;

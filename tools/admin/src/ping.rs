@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use futures_util::future::join_all;
 use quire_client::{Broker, BrokerId, Client, Error, Profile, Transport};
+use quire_command::CommandFuture;
 use quire_command::advice;
 use quire_command::choice::ClusterChoice;
 use quire_command::connect;
@@ -38,7 +39,11 @@ struct PingTimes {
 ///
 /// # Errors
 /// If any broker does not respond.
-pub async fn run(choice: &ClusterChoice, args: &PingArgs) -> Result<Exit, Failure> {
+pub fn run<'a>(choice: &'a ClusterChoice, args: &'a PingArgs) -> CommandFuture<'a> {
+    Box::pin(execute(choice, args))
+}
+
+async fn execute(choice: &ClusterChoice, args: &PingArgs) -> Result<Exit, Failure> {
     let profile = choice.load()?;
     let client = connect::open(choice, &profile).await?;
     let cluster = client.admin().describe_cluster().await;

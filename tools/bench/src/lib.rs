@@ -51,6 +51,7 @@ use std::sync::Arc;
 use clap::Subcommand;
 use futures_util::future::LocalBoxFuture;
 use quire_client::Transport;
+use quire_command::CommandFuture;
 use quire_command::choice::ClusterChoice;
 use quire_command::connect;
 use quire_command::failure::{Exit, Failure};
@@ -129,7 +130,11 @@ pub type ServeFn = fn(&ServeArgs) -> LocalBoxFuture<'_, Result<Exit, Failure>>;
 ///
 /// # Errors
 /// If the flags conflict, or the broker cannot be started, reached or read.
-pub async fn run(choice: &ClusterChoice, command: &BenchCommand, serve: ServeFn) -> Result<Exit, Failure> {
+pub fn run<'a>(choice: &'a ClusterChoice, command: &'a BenchCommand, serve: ServeFn) -> CommandFuture<'a> {
+    Box::pin(execute(choice, command, serve))
+}
+
+async fn execute(choice: &ClusterChoice, command: &BenchCommand, serve: ServeFn) -> Result<Exit, Failure> {
     let (scenario, args) = match command {
         BenchCommand::Produce(args) => (Scenario::Produce, args),
         BenchCommand::Consume(args) => (Scenario::Consume, args),

@@ -5,13 +5,17 @@ use std::time::Duration;
 use quire_bench::broker::{ReadyMessage, ServeArgs, temporary_folder};
 use quire_broker::{Broker, Config};
 use quire_command::failure::{Exit, Failure, describe_io};
-use quire_command::output;
+use quire_command::{CommandFuture, output};
 use tokio::io::AsyncReadExt;
 
 use crate::embedded;
 
 /// Serves until standard input closes, then removes its data.
-pub(crate) async fn serve(args: &ServeArgs) -> Result<Exit, Failure> {
+pub fn serve(args: &ServeArgs) -> CommandFuture<'_> {
+    Box::pin(execute(args))
+}
+
+async fn execute(args: &ServeArgs) -> Result<Exit, Failure> {
     let folder = temporary_folder(args.data.as_deref())?;
     let mut config = Config::new(folder.path());
     config.network.listen = ([127, 0, 0, 1], 0).into();

@@ -8,15 +8,17 @@ use std::time::Duration;
 use clap::Args;
 use quire_admin::cluster;
 use quire_base::whole_file;
-use quire_broker::config::{FirstStart, HostPort, listen_address};
-use quire_broker::mirror_source::Source;
-use quire_broker::{Broker, ClientAddresses, Config, InvalidToken, JoinToken, StartProgress};
+use quire_broker::{Broker, ClientAddresses, Config, InvalidToken, JoinToken};
 use quire_client::Profile;
+use quire_command::CommandFuture;
 use quire_command::advice;
 use quire_command::failure::{Exit, Failure};
 use quire_command::flags::path_parser;
 use quire_command::output;
 use quire_command::signals::{self, StopSignals};
+use quire_node::config::{FirstStart, HostPort, listen_address};
+use quire_node::mirror_source::Source;
+use quire_node::progress::StartProgress;
 use quire_protocol::command;
 use quire_protocol::limits;
 
@@ -184,7 +186,11 @@ pub(crate) fn read_members_secret(file: &Path) -> Result<String, Failure> {
 ///
 /// # Errors
 /// If the configuration is invalid, or the broker cannot start.
-pub async fn run(args: &BrokerArgs) -> Result<Exit, Failure> {
+pub fn run<'a>(args: &'a BrokerArgs) -> CommandFuture<'a> {
+    Box::pin(execute(args))
+}
+
+async fn execute(args: &BrokerArgs) -> Result<Exit, Failure> {
     let config = args.load_config()?;
     if args.check {
         let checked = args.config.as_ref().map_or("the environment".into(), |file| file.to_string_lossy());
@@ -201,8 +207,8 @@ pub async fn run(args: &BrokerArgs) -> Result<Exit, Failure> {
         {
             warnings.push(format!("the broker would start, but serve no metrics: {error}"));
         }
-        warnings.extend(quire_broker::check_issuer(config).await.map_err(Failure::usage)?);
-        let traces = quire_broker::traces::variables_error();
+        warnings.extend(quire_node::oauth::check_issuer(config).await.map_err(Failure::usage)?);
+        let traces = quire_node::traces::variables_error();
         warnings.extend(traces.map(|why| format!("the broker would start, but export no traces: {why}")));
         for warning in &warnings {
             output::note(&format!("warning: {warning}"));

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
-use quire_broker::config::listen_address;
 use quire_client::{Client, Profile, ProfileError};
+use quire_command::CommandFuture;
 use quire_command::choice::{ClusterChoice, name_in_any_directory};
 use quire_command::failure::{Exit, Failure};
 use quire_command::flags::JsonArg;
@@ -18,6 +18,7 @@ use quire_command::{advice, connect, time};
 use quire_console::{
     Console, LoginOptions, Options, PublicUrl, SessionTimes, SharedConsole, TlsFiles, read_pem,
 };
+use quire_node::config::listen_address;
 use serde::Serialize;
 
 /// Serve the web console: health, records, groups, replay and brokers.
@@ -86,7 +87,11 @@ struct LinkJson<'a> {
 ///
 /// # Errors
 /// If the cluster is unreachable or the address is not available.
-pub async fn run(choice: &ClusterChoice, args: &ConsoleArgs) -> Result<Exit, Failure> {
+pub fn run<'a>(choice: &'a ClusterChoice, args: &'a ConsoleArgs) -> CommandFuture<'a> {
+    Box::pin(execute(choice, args))
+}
+
+async fn execute(choice: &ClusterChoice, args: &ConsoleArgs) -> Result<Exit, Failure> {
     let options = Options {
         listen: args.listen,
         hosts: args.allow_host.clone(),

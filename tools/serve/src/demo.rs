@@ -9,6 +9,7 @@ use clap::Args;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use quire_broker::Broker;
 use quire_client::{Client, Position, Record, Timestamp};
+use quire_command::CommandFuture;
 use quire_command::advice;
 use quire_command::choice::ClusterChoice;
 use quire_command::connect;
@@ -40,7 +41,11 @@ pub struct DemoArgs {
 ///
 /// # Errors
 /// If a step fails, or the totals do not match the sample.
-pub async fn run(choice: &ClusterChoice, args: &DemoArgs) -> Result<Exit, Failure> {
+pub fn run<'a>(choice: &'a ClusterChoice, args: &'a DemoArgs) -> CommandFuture<'a> {
+    Box::pin(execute(choice, args))
+}
+
+async fn execute(choice: &ClusterChoice, args: &DemoArgs) -> Result<Exit, Failure> {
     if args.load {
         return connect::with_client(choice, async |client| load(client, args).await).await;
     }

@@ -121,9 +121,10 @@ impl ExpectedTotals {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::record_input::{LineFormat, RecordInput};
     use quire_command::{sample, time};
+    use quire_records::record_input::{LineFormat, RecordInput};
+
+    use super::*;
 
     fn value(carrier: &str, delay: i64) -> String {
         format!(r#"{{"carrier":"{carrier}","flight":1,"delay_min":{delay}}}"#)

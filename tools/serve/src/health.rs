@@ -5,11 +5,12 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use clap::Args;
-use quire_broker::config::listen_address;
+use quire_command::CommandFuture;
 use quire_command::admin::get;
 use quire_command::advice;
 use quire_command::failure::{Exit, Failure, describe_io};
 use quire_command::output;
+use quire_node::config::listen_address;
 
 use crate::embedded::connect_address;
 
@@ -32,7 +33,11 @@ pub struct HealthArgs {
 ///
 /// # Errors
 /// If the broker is not ready or does not respond.
-pub async fn run(args: &HealthArgs) -> Result<Exit, Failure> {
+pub fn run<'a>(args: &'a HealthArgs) -> CommandFuture<'a> {
+    Box::pin(execute(args))
+}
+
+async fn execute(args: &HealthArgs) -> Result<Exit, Failure> {
     let admin = connect_address(args.admin);
     match get(admin, "/readyz", RESPONSE_TIME_MAX).await {
         Ok(response) => check(admin, response.status, &response.body)?,

@@ -4,12 +4,13 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
-use quire_broker::config::HostPort;
 use quire_broker::kubernetes::{ApiServer, request_administrator};
 use quire_client::Profile;
+use quire_command::CommandFuture;
 use quire_command::choice::ClusterChoice;
 use quire_command::failure::{Exit, Failure};
 use quire_command::{connect, output, time};
+use quire_node::config::HostPort;
 use serde_json::{Value, json};
 
 use crate::broker::read_members_secret;
@@ -118,7 +119,11 @@ impl ApiArgs {
 ///
 /// # Errors
 /// If a request fails, or a file cannot be read or written. Kubernetes then repeats the step.
-pub async fn run(choice: &ClusterChoice, command: &KubernetesCommand) -> Result<Exit, Failure> {
+pub fn run<'a>(choice: &'a ClusterChoice, command: &'a KubernetesCommand) -> CommandFuture<'a> {
+    Box::pin(execute(choice, command))
+}
+
+async fn execute(choice: &ClusterChoice, command: &KubernetesCommand) -> Result<Exit, Failure> {
     match command {
         KubernetesCommand::Rack(args) => write_rack(args).await?,
         KubernetesCommand::Rollout(args) => wait_for_rollout(args).await?,

@@ -7,10 +7,11 @@ use std::time::Duration;
 use clap::Args;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use quire_admin::question;
 use quire_base::names::timeout_after_lookup;
 use quire_broker::DataDirectoryError;
-use quire_broker::recovery::{LostBroker, RecoveredTopic, Recovery, RecoveryError};
 use quire_client::{Client, Profile};
+use quire_cluster::recovery::{LostBroker, RecoveredTopic, Recovery, RecoveryError};
 use quire_command::advice;
 use quire_command::failure::Failure;
 use quire_command::flags::{JsonArg, path_parser};
@@ -19,8 +20,6 @@ use quire_command::output::{self, Align, Palette, Table, counted, thousands};
 use quire_command::time;
 use quire_storage::disk::OsDisk;
 use serde::Serialize;
-
-use crate::question;
 
 /// How long to wait for a response from a supposedly lost broker.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);

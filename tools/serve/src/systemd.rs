@@ -4,7 +4,7 @@ use std::convert::Infallible;
 use std::io;
 use std::time::Duration;
 
-use quire_broker::{StartPhase, StartProgress};
+use quire_node::progress::{StartPhase, StartProgress};
 use sd_notify::NotifyState;
 use tokio::time::{Instant, sleep};
 

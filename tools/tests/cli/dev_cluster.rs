@@ -1,6 +1,6 @@
 //! `quire dev --brokers`: a cluster in one process.
 
-use quire_broker::KafkaProbe;
+use quire_node::kafka_probe::KafkaProbe;
 use quire_test_support::block_until;
 use serde_json::Value;
 

@@ -82,7 +82,7 @@ fn an_open_connection_of_the_console_is_not_counted_as_a_client() {
     let path = dev.ready["profile"].as_str().expect("a path");
     let profile = Profile::load_file(Path::new(path)).expect("it exists");
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
-    let _clients = [quire_broker::BUILT_IN_CONSOLE_NAME, "billing"].map(|name| {
+    let _clients = [quire_node::shutdown::BUILT_IN_CONSOLE_NAME, "billing"].map(|name| {
         let mut config = ClientConfig::default();
         name.clone_into(&mut config.client_name);
         runtime.block_on(Client::connect_configured(profile.clone(), config)).expect("it connects")

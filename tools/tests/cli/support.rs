@@ -262,8 +262,7 @@ impl Dev {
     /// the kernel closes the TCP connections that a process leaves open.
     pub fn logging_disconnections(topic: &str, environment: &[(&str, &Path)]) -> Dev {
         let home = Home::new();
-        let logging =
-            ("RUST_LOG", Path::new("warn,openraft=off,quire_broker::listeners::native::connection=debug"));
+        let logging = ("RUST_LOG", Path::new("warn,openraft=off,quire_native_listener::connection=debug"));
         let (broker, ready) = Dev::spawn_with(&home, &["--ephemeral"], &[environment, &[logging]].concat());
         let mut dev = Dev { home, broker, ready };
         dev.home.stdout(&["topic", "create", topic, "--transport", "quic"]);

@@ -8,6 +8,12 @@ use prost::Message;
 use quire_base::random::random;
 use quire_base::tasks::blocking;
 use quire_host::clock::{Clock, SystemClock};
+use quire_node::config::{Config, FirstStart, HostPort};
+use quire_node::identity::{BrokerIdentity, DataDirectory, DataDirectoryError, LockedDirectory, Membership};
+use quire_node::tls::certificates::CertificatesError;
+use quire_node::tls::issuers::TlsError;
+use quire_node::tls::member::{self, ExistingAuthority, IssuedCertificates};
+use quire_peers::peers::port::PeerPort;
 use quire_protocol::rpc::join::{Admission, Seed, Seeds};
 use quire_protocol::{BrokerId, limits};
 use quire_storage::disk::Disk;
@@ -18,14 +24,8 @@ use super::converting::DirectoryConverter;
 use super::join::client::{JoinOptions, join_with_token};
 use super::join::members::{self, JoinDecision};
 use super::stored_epoch::StoredEpoch;
-use crate::config::{Config, FirstStart, HostPort};
-use crate::identity::{BrokerIdentity, DataDirectory, DataDirectoryError, LockedDirectory, Membership};
-use crate::peers::port::PeerPort;
 use crate::raft::standalone::{self, ConversionError};
 use crate::raft::{self, FormatError, offline};
-use crate::tls::certificates::CertificatesError;
-use crate::tls::issuers::TlsError;
-use crate::tls::member::{self, ExistingAuthority, IssuedCertificates};
 
 /// The file with the addresses at which a newly joined broker first contacts the others.
 const SEEDS_FILE: &str = "seeds";
@@ -33,7 +33,7 @@ const SEEDS_FORMAT: Format = Format { magic: *b"QSED", version: 1, body_len_max:
 
 /// The data directory cannot be opened or initialized.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum BootstrapError {
+pub enum BootstrapError {
     #[error(transparent)]
     DataDirectory(#[from] DataDirectoryError),
     #[error(transparent)]
@@ -49,7 +49,7 @@ pub(crate) enum BootstrapError {
 }
 
 /// Locks the data directory, and initializes or converts it if necessary.
-pub(crate) async fn open_data_directory(
+pub async fn open_data_directory(
     settings: &Config,
     disk: Arc<dyn Disk>,
     names: Vec<String>,
@@ -130,13 +130,13 @@ pub(crate) async fn open_data_directory(
 
 /// Creates a new certificate authority if a standalone broker's certificate directory was deleted. Does
 /// nothing if there are other brokers, because their certificates would become invalid. Blocking.
-pub(crate) fn renew_authority(
+pub fn renew_authority(
     disk: &dyn Disk,
     dir: &Path,
     broker: BrokerId,
     names: &[String],
 ) -> Result<(), CertificatesError> {
-    let tls_dir = crate::tls::tls_dir(dir);
+    let tls_dir = quire_node::tls::tls_dir(dir);
     if tls_dir.exists() {
         return Ok(());
     }
@@ -180,7 +180,7 @@ async fn found_cluster(
     peer_port: Option<PeerPort>,
 ) -> Result<BrokerIdentity, BootstrapError> {
     let identity = BrokerIdentity::generate();
-    let tls_dir = crate::tls::tls_dir(dir);
+    let tls_dir = quire_node::tls::tls_dir(dir);
     let broker = identity.broker;
     let dir = dir.to_owned();
     let certified =
@@ -198,7 +198,7 @@ async fn found_cluster(
 }
 
 async fn joining_keys(dir: &Path) -> Result<member::JoiningKeys, ClusterError> {
-    let tls_dir = crate::tls::tls_dir(dir);
+    let tls_dir = quire_node::tls::tls_dir(dir);
     Ok(blocking(move || member::joining_keys(&tls_dir)).await?)
 }
 
@@ -207,7 +207,7 @@ async fn store_admission(
     dir: &Path,
     mut admission: Admission,
 ) -> Result<BrokerIdentity, ClusterError> {
-    let tls_dir = crate::tls::tls_dir(dir);
+    let tls_dir = quire_node::tls::tls_dir(dir);
     // The seeds include this broker if it rejoins under its old id.
     admission.seeds.retain(|seed| seed.broker_id != admission.broker_id);
     let identity = BrokerIdentity {

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use quire_engine::controller::image::BrokerState;
 use quire_host::metadata_log::Metadata;
+use quire_node::findings::{Finding, Reporter};
+use quire_node::health_checks::Check;
 use quire_protocol::{BrokerId, CollectBTree, limits, sentence};
 
 use super::view::ClusterView;
-use crate::findings::{Finding, Reporter};
-use crate::health_checks::Check;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Spans more time than one failure counts, so that a broker that has just restarted is not reported for its downtime.

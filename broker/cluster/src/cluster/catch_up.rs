@@ -18,12 +18,12 @@ pub(super) type LastQuery = Mutex<Option<(Instant, u64)>>;
 
 impl ClusterView {
     /// Like [`ClusterView::catch_up_within`], for as long as the election of a controller may take.
-    pub(crate) async fn catch_up(&self) -> Result<()> {
+    pub async fn catch_up(&self) -> Result<()> {
         self.catch_up_within(2 * self.metadata.timing().election_max).await
     }
 
     /// Fails with a retriable error if no controller responds, or its changes do not arrive in time.
-    pub(crate) async fn catch_up_within(&self, time_limit: Duration) -> Result<()> {
+    pub async fn catch_up_within(&self, time_limit: Duration) -> Result<()> {
         let wait = async {
             let committed = self.query_committed().await?;
             let mut applied = self.metadata.applied();

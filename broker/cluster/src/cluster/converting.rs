@@ -7,16 +7,16 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use quire_node::identity::{BrokerIdentity, Membership};
+use quire_node::tls::member::{self, ExistingAuthority};
+use quire_node::tls::tls_dir;
+use quire_peers::peers::port::PeerPort;
 use quire_protocol::Timestamp;
 
 use super::bootstrap::BootstrapError;
 use super::stored_epoch::StoredEpoch;
 use super::{ClusterError, bootstrap};
-use crate::identity::{BrokerIdentity, Membership};
-use crate::peers::port::PeerPort;
 use crate::raft::{self, standalone};
-use crate::tls::member::{self, ExistingAuthority};
-use crate::tls::tls_dir;
 
 pub(super) struct DirectoryConverter {
     pub(super) dir: PathBuf,
@@ -53,11 +53,11 @@ mod tests {
     use std::path::Path;
 
     use quire_host::clock::SystemClock;
+    use quire_node::config::Config;
     use quire_storage::disk::{CrashOptions, Disk, Fault, OpenMode, SimDisk, Survival};
     use quire_test_support::unpack_fixture;
 
     use super::*;
-    use crate::config::Config;
     use crate::raft::offline;
 
     /// Data directories of the released version, after a kill and after a clean stop.

@@ -9,6 +9,7 @@ use quire_engine::controller::brokers::clocks::ClockStatus;
 use quire_engine::controller::brokers::slowness::{Pace, Slowness};
 use quire_host::clock::{Clock, ClockSkew, Now, SystemClock};
 use quire_host::metadata_log::Metadata;
+use quire_peers::peers::{Peers, request_kind};
 use quire_protocol::rpc::peer::{
     self, ClockState, HeartbeatRequest, HeartbeatResponse, KnownBroker, request, response,
 };
@@ -22,7 +23,6 @@ use super::lease::{Grant, LeaseStatus, MetadataLease};
 use super::session::{HeartbeatSchedule, Outcome, SessionStatus};
 use super::slowness::{decode_pace, decode_times, encode_pace, encode_times};
 use super::unreachable::OneWayLinks;
-use crate::peers::{Peers, request_kind};
 use crate::raft::{Heartbeat, HeartbeatOutcome, RaftMetadata};
 
 pub(super) struct Heartbeats {

@@ -29,7 +29,7 @@ const CLOSED_PORT_VALID_FOR: Duration = Duration::from_secs(30);
 
 /// The state of a broker that may be cut off from an active controller.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Isolation {
+pub struct Isolation {
     /// The brokers that reach no controller, and so cannot have become leaders.
     without_controller: BTreeSet<BrokerId>,
 }
@@ -42,7 +42,7 @@ impl Isolation {
     }
 
     /// Whether a broker on the other side may lead this partition by now.
-    pub(crate) fn leader_may_have_moved(&self, topic: &Topic, partition: &Partition) -> bool {
+    pub fn leader_may_have_moved(&self, topic: &Topic, partition: &Partition) -> bool {
         let is_electable = |id: &&BrokerId| {
             topic.config.is_unclean_election_enabled
                 || partition.in_sync.contains(id)

@@ -9,7 +9,7 @@ mod catch_up;
 mod converting;
 mod heartbeat;
 mod isolation;
-pub(crate) mod join;
+pub mod join;
 mod lease;
 mod old_cluster;
 mod registration;
@@ -36,6 +36,14 @@ use quire_engine::controller::brokers::slowness::SlownessLimits;
 use quire_engine::controller::{Refusal, RegisterBroker};
 use quire_host::clock::SystemClock;
 use quire_host::metadata_log::{Metadata, ProposeError};
+use quire_node::config::{Config, HostPort};
+use quire_node::findings::Findings;
+use quire_node::identity::BrokerIdentity;
+use quire_node::tls::certificates::CertificatesError;
+use quire_node::tls::live::Tls;
+use quire_node::tls::member::BrokerCredentials;
+use quire_peers::peers::port::PeerPort;
+use quire_peers::peers::{OldBroker, Peers, PeersGuard, PeersOpenError, PeersOptions, updates};
 use quire_protocol::release::OLDEST_SUPPORTED;
 use quire_protocol::{BrokerId, limits};
 use quire_shard::{LatePartitions, Partitions};
@@ -45,18 +53,10 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
 
-use crate::config::{Config, HostPort};
-use crate::findings::Findings;
-use crate::identity::BrokerIdentity;
-use crate::peers::port::PeerPort;
-use crate::peers::{OldBroker, Peers, PeersGuard, PeersOpenError, PeersOptions, updates};
 use crate::raft::{
     FormatError, Member as LogMember, RaftMetadata, RaftMetadataOptions, RaftOpenError, Timing, transport,
 };
 use crate::status::BrokerStatus;
-use crate::tls::certificates::CertificatesError;
-use crate::tls::live::Tls;
-use crate::tls::member::BrokerCredentials;
 use heartbeat::{HeartbeatHandle, Heartbeats};
 use join::admit::JoinServer;
 use join::client::JoinError;
@@ -65,10 +65,10 @@ use registration::Registration;
 use startup_check::DirectoryCheck;
 use stored_epoch::StoredEpoch;
 
-pub(crate) use bootstrap::{BootstrapError, open_data_directory, renew_authority};
-pub(crate) use join::store::issue_token;
-pub(crate) use old_cluster::refuse_old_cluster;
-pub(crate) use view::ClusterView;
+pub use bootstrap::{BootstrapError, open_data_directory, renew_authority};
+pub use join::store::issue_token;
+pub use old_cluster::refuse_old_cluster;
+pub use view::ClusterView;
 
 /// How long startup waits for the cluster before each warning.
 const WAIT_WARN_INTERVAL: Duration = Duration::from_secs(5);
@@ -137,13 +137,13 @@ pub enum ClusterError {
     Threads(io::Error),
 }
 
-pub(crate) struct ClusterOptions<'a> {
-    pub(crate) settings: &'a Config,
-    pub(crate) disk: Arc<dyn Disk>,
-    pub(crate) clock: SystemClock,
-    pub(crate) identity: &'a BrokerIdentity,
-    pub(crate) member: &'a BrokerCredentials,
-    pub(crate) tls: Tls,
+pub struct ClusterOptions<'a> {
+    pub settings: &'a Config,
+    pub disk: Arc<dyn Disk>,
+    pub clock: SystemClock,
+    pub identity: &'a BrokerIdentity,
+    pub member: &'a BrokerCredentials,
+    pub tls: Tls,
 }
 
 impl ClusterOptions<'_> {
@@ -164,12 +164,12 @@ impl ClusterOptions<'_> {
 }
 
 /// A running cluster membership: the metadata log, the peer connections and their background tasks.
-pub(crate) struct Cluster {
-    pub(crate) metadata: RaftMetadata,
-    pub(crate) peers: Peers,
-    pub(crate) view: ClusterView,
+pub struct Cluster {
+    pub metadata: RaftMetadata,
+    pub peers: Peers,
+    pub view: ClusterView,
     /// Admits joining brokers.
-    pub(crate) gate: Arc<JoinServer>,
+    pub gate: Arc<JoinServer>,
     heartbeat: HeartbeatHandle,
     registration: Registration,
     tasks: Vec<JoinHandle<()>>,
@@ -183,7 +183,7 @@ fn start_control_runtime() -> io::Result<DedicatedRuntime> {
 
 impl Cluster {
     /// Binds the peer address and opens the metadata log. No other broker is served before [`Cluster::start`].
-    pub(crate) async fn open(options: &ClusterOptions<'_>) -> Result<Cluster, ClusterError> {
+    pub async fn open(options: &ClusterOptions<'_>) -> Result<Cluster, ClusterError> {
         let ClusterOptions { settings, disk, clock, identity, member, .. } = options;
         let control = start_control_runtime().map_err(ClusterError::Threads)?;
         let peers = open_peers(options, control.handle()).await?;
@@ -225,7 +225,7 @@ impl Cluster {
     }
 
     /// Starts serving other brokers. Returns once this broker belongs to the metadata log.
-    pub(crate) async fn start(&mut self, options: ClusterOptions<'_>) -> Result<(), ClusterError> {
+    pub async fn start(&mut self, options: ClusterOptions<'_>) -> Result<(), ClusterError> {
         let ClusterOptions { settings, disk, clock, identity, tls, .. } = options;
         transport::serve(&self.peers, self.metadata.clone());
         heartbeat::serve(&self.peers, self.metadata.clone());
@@ -249,11 +249,11 @@ impl Cluster {
     }
 
     /// Runs a task on the control runtime until [`Cluster::close`]. It shares one thread with the heartbeats, so it must do little work.
-    pub(crate) fn spawn(&mut self, task: impl Future<Output = ()> + Send + 'static) {
+    pub fn spawn(&mut self, task: impl Future<Output = ()> + Send + 'static) {
         self.tasks.push(self.control.handle().spawn(task.boxed()));
     }
 
-    pub(crate) fn is_only_broker(&self, broker: BrokerId) -> bool {
+    pub fn is_only_broker(&self, broker: BrokerId) -> bool {
         let image = self.metadata.image();
         let quorum = self.metadata.quorum();
         // A founder that returns as a new node replays the entries from when its old node was the only voter.
@@ -262,12 +262,12 @@ impl Cluster {
     }
 
     /// Returns the address advertised to other brokers.
-    pub(crate) fn peer_address(&self, settings: &Config) -> HostPort {
+    pub fn peer_address(&self, settings: &Config) -> HostPort {
         peer_address(settings, self.peers.address())
     }
 
     /// Returns the sources of the status that this broker reports to others.
-    pub(crate) fn status(&self, partitions: LatePartitions) -> BrokerStatus {
+    pub fn status(&self, partitions: LatePartitions) -> BrokerStatus {
         BrokerStatus {
             peers: self.peers.clone(),
             metadata: self.metadata.clone(),
@@ -281,12 +281,12 @@ impl Cluster {
     }
 
     /// Watches this process's broker epoch; `None` until it has registered.
-    pub(crate) fn watch_broker_epoch(&self) -> watch::Receiver<Option<u64>> {
+    pub fn watch_broker_epoch(&self) -> watch::Receiver<Option<u64>> {
         self.registration.epoch.subscribe()
     }
 
     /// Watches whether the controller has accepted a heartbeat within the session timeout.
-    pub(crate) fn watch_session(&self) -> watch::Receiver<bool> {
+    pub fn watch_session(&self) -> watch::Receiver<bool> {
         self.heartbeat.watch_session()
     }
 
@@ -334,7 +334,7 @@ impl Cluster {
     }
 
     /// Registers this process with the controller, with retries, and again whenever the registration is lost.
-    pub(crate) async fn register(
+    pub async fn register(
         &mut self,
         mut broker: RegisterBroker,
         partitions: &Partitions,
@@ -367,7 +367,7 @@ impl Cluster {
     }
 
     /// Waits until the controller has unfenced this broker, for at most [`WAIT_WARN_INTERVAL`].
-    pub(crate) async fn wait_until_unfenced(&self) {
+    pub async fn wait_until_unfenced(&self) {
         if timeout(WAIT_WARN_INTERVAL, self.heartbeat.wait_until_unfenced()).await.is_err() {
             tracing::warn!("the controller has not unfenced this broker yet");
         }
@@ -467,7 +467,7 @@ async fn open_metadata_log(
 }
 
 /// Rate-limits the log messages of a startup step that is being retried.
-pub(crate) struct WaitLogger {
+pub struct WaitLogger {
     what: &'static str,
     /// Advice that is logged after `what` once the wait is reported as an error.
     advice: &'static str,
@@ -479,12 +479,12 @@ pub(crate) struct WaitLogger {
 impl WaitLogger {
     const ALARM_AFTER: Duration = Duration::from_secs(30);
 
-    pub(crate) fn new(what: &'static str) -> WaitLogger {
+    pub fn new(what: &'static str) -> WaitLogger {
         let advice = "check that the other brokers run and can be reached";
         WaitLogger { what, advice, last_logged: None, alarm: Some(Instant::now() + WaitLogger::ALARM_AFTER) }
     }
 
-    pub(crate) fn log_wait(&mut self, why: &str) {
+    pub fn log_wait(&mut self, why: &str) {
         if self.alarm.take_if(|at| *at <= Instant::now()).is_some() {
             tracing::error!(why, "{}: {}", self.what, self.advice);
         } else if self.last_logged.is_none_or(|last_logged| last_logged.elapsed() >= WAIT_WARN_INTERVAL) {
@@ -502,7 +502,7 @@ fn peer_address(settings: &Config, bound: SocketAddr) -> HostPort {
     // The host advertised to clients also reaches this machine from other brokers.
     let host = match (bound.ip().is_unspecified(), &settings.network.advertise) {
         (true, Some(advertised)) => advertised.host.clone(),
-        _ => crate::config::local_connect_address(bound).host,
+        _ => quire_node::config::local_connect_address(bound).host,
     };
     HostPort { host, port: bound.port() }
 }

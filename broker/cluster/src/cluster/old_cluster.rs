@@ -7,18 +7,18 @@ use std::sync::Arc;
 
 use quire_base::tasks::{blocking, join_all};
 use quire_engine::controller::Level;
+use quire_node::config::HostPort;
+use quire_peers::peers::{Peers, PeersGuard};
 use tokio::runtime::Handle;
 
 use super::{ClusterError, ClusterOptions};
-use crate::config::HostPort;
-use crate::peers::{Peers, PeersGuard};
 use crate::raft::{Timing, offline};
 use crate::status::query_status_within;
 
 /// Fails if the stored metadata are below the floor, and one of their brokers responds with an old release.
 ///
 /// A cluster at the floor is not checked, so that an old broker cannot keep the others from starting.
-pub(crate) async fn refuse_old_cluster(options: &ClusterOptions<'_>) -> Result<(), ClusterError> {
+pub async fn refuse_old_cluster(options: &ClusterOptions<'_>) -> Result<(), ClusterError> {
     let ClusterOptions { settings, disk, identity, .. } = options;
     let disk = Arc::clone(disk);
     let dir = settings.broker.data_dir.join("metadata");

@@ -4,21 +4,21 @@ use std::time::Duration;
 
 use quire_engine::controller::brokers::slowness::{Measure, Pace, Slowness, TimesReport};
 use quire_host::metadata_log::Metadata;
+use quire_node::findings::Finding;
+use quire_node::health_checks::Check;
 use quire_protocol::rpc::peer;
 use quire_protocol::{BrokerId, CollectBTree, sentence};
 
 use super::view::ClusterView;
-use crate::findings::Finding;
-use crate::health_checks::Check;
 
 impl ClusterView {
     /// Returns the figures by which the controller has found this broker slow, while it is.
-    pub(crate) fn slowness(&self) -> Option<Slowness> {
+    pub fn slowness(&self) -> Option<Slowness> {
         self.heartbeat.slowness()
     }
 
     /// Reports that this broker is slow.
-    pub(crate) fn slowness_finding(&self) -> Option<Finding> {
+    pub fn slowness_finding(&self) -> Option<Finding> {
         let is_relieved = self.metadata.image().broker(self.broker).is_some_and(|known| known.is_slow);
         let slowness = self.slowness();
         (is_relieved || slowness.is_some()).then(|| describe(self.broker, slowness, is_relieved))

@@ -10,13 +10,13 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use quire_engine::controller::Refusal;
 use quire_host::metadata_log::ProposeError;
+use quire_node::config::HostPort;
+use quire_peers::peers::Peers;
 use quire_protocol::BrokerId;
 use quire_protocol::rpc::peer::{HeartbeatRequest, KnownBroker, StartingBroker, request, response};
 use tokio::time::{Instant, sleep};
 
 use super::{ClusterError, WaitLogger};
-use crate::config::HostPort;
-use crate::peers::Peers;
 use crate::raft::{Member, RaftMetadata};
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);

@@ -3,16 +3,16 @@
 use quire_engine::controller::Request;
 use quire_engine::controller::partitions::handover;
 use quire_host::metadata_log::Metadata;
+use quire_node::shutdown::StopBudget;
 use quire_shard::Router;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{Cluster, await_task};
-use crate::shutdown::StopBudget;
 
 impl Cluster {
     /// Moves leaderships to other brokers, as far as the time budget allows.
-    pub(crate) async fn drain(&self, budget: StopBudget, router: &Router) {
+    pub async fn drain(&self, budget: StopBudget, router: &Router) {
         let is_alone = self.metadata.image().brokers().filter(|broker| broker.is_active()).count() < 2;
         if is_alone || self.view.is_removed() || self.metadata.quorum().has_failed {
             return;
@@ -40,7 +40,7 @@ impl Cluster {
     }
 
     /// Closes the metadata log, the connections to other brokers and their socket. Returns whether the log was closed cleanly.
-    pub(crate) async fn close(self, budget: StopBudget) -> bool {
+    pub async fn close(self, budget: StopBudget) -> bool {
         let Cluster { metadata, peers, tasks, peers_guard, control, .. } = self;
         tasks.iter().for_each(JoinHandle::abort);
         let closing = control.handle().spawn(async move {

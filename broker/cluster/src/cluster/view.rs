@@ -6,6 +6,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use quire_host::metadata_log::Metadata;
+use quire_node::findings::{Finding, Findings, Reporter, RoundedDuration};
+use quire_node::health_checks::Check;
+use quire_peers::peers::{PeerPath, Peers};
 use quire_protocol::{BrokerId, CollectBTree, sentence};
 use tokio::sync::watch;
 
@@ -13,9 +16,6 @@ use super::catch_up::LastQuery;
 use super::heartbeat::HeartbeatHandle;
 use super::isolation::Isolation;
 use super::lease::LeaseStatus;
-use crate::findings::{Finding, Findings, Reporter, RoundedDuration};
-use crate::health_checks::Check;
-use crate::peers::{PeerPath, Peers};
 use crate::raft::RaftMetadata;
 use crate::raft::progress::{NoLeader, QuorumProgress};
 
@@ -23,11 +23,11 @@ const ROUND_TRIP_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// A handle to this broker's view of the cluster. Cheap to clone.
 #[derive(Debug, Clone)]
-pub(crate) struct ClusterView {
-    pub(crate) findings: Findings,
-    pub(crate) broker: BrokerId,
-    pub(crate) metadata: RaftMetadata,
-    pub(crate) peers: Peers,
+pub struct ClusterView {
+    pub findings: Findings,
+    pub broker: BrokerId,
+    pub metadata: RaftMetadata,
+    pub peers: Peers,
     pub(super) heartbeat: HeartbeatHandle,
     pub(super) isolation: watch::Sender<Option<Arc<Isolation>>>,
     /// Whether `isolation` was computed after the controller was lost.
@@ -39,27 +39,27 @@ pub(crate) struct ClusterView {
 
 impl ClusterView {
     /// Whether this broker is the active controller, and a majority follows it.
-    pub(crate) fn is_controller(&self) -> bool {
+    pub fn is_controller(&self) -> bool {
         self.metadata.quorum().is_leader() && self.metadata.has_quorum()
     }
 
     /// Whether no controller has responded for several election timeouts. One failover must not make all
     /// brokers unready.
-    pub(crate) fn has_lost_controller(&self) -> bool {
+    pub fn has_lost_controller(&self) -> bool {
         self.heartbeat.expired_for() > 7 * self.metadata.timing().election_max
     }
 
-    pub(crate) fn is_disk_hung(&self) -> bool {
+    pub fn is_disk_hung(&self) -> bool {
         self.heartbeat.is_disk_hung()
     }
 
     /// Whether the metadata have every change that is older than one session, and the controller has not timed this broker out.
-    pub(crate) fn has_current_metadata(&self) -> bool {
+    pub fn has_current_metadata(&self) -> bool {
         self.heartbeat.lease_status(&self.metadata) == LeaseStatus::Current
     }
 
     /// Whether the metadata may be outdated, and newer ones can be expected: the controller responds, or was lost only a moment ago.
-    pub(crate) fn expects_newer_metadata(&self) -> bool {
+    pub fn expects_newer_metadata(&self) -> bool {
         match self.heartbeat.lease_status(&self.metadata) {
             LeaseStatus::Current => false,
             LeaseStatus::Behind => true,
@@ -68,23 +68,23 @@ impl ClusterView {
     }
 
     /// Returns `Some` while this broker has lost the controller, and the other brokers may have one.
-    pub(crate) fn isolation(&self) -> Option<Arc<Isolation>> {
+    pub fn isolation(&self) -> Option<Arc<Isolation>> {
         self.isolation.borrow().clone()
     }
 
     /// Waits until this broker becomes isolated, or the set of brokers on its side changes.
-    pub(crate) async fn wait_for_isolation(&self) {
+    pub async fn wait_for_isolation(&self) {
         let mut isolation = self.isolation.subscribe();
         while isolation.changed().await.is_ok() && isolation.borrow().is_none() {}
     }
 
     /// The active controller, unless this broker has lost it.
-    pub(crate) fn controller(&self) -> Option<BrokerId> {
+    pub fn controller(&self) -> Option<BrokerId> {
         self.metadata.quorum().leader.map(|(_, broker)| broker).filter(|_| !self.has_lost_controller())
     }
 
     /// Asks the active controller how far each broker has replicated the metadata log.
-    pub(crate) async fn quorum_progress(&self) -> Result<QuorumProgress, NoLeader> {
+    pub async fn quorum_progress(&self) -> Result<QuorumProgress, NoLeader> {
         if self.has_lost_controller() {
             return Err(NoLeader("none answers its heartbeats".to_owned()));
         }
@@ -92,7 +92,7 @@ impl ClusterView {
     }
 
     /// Reports a lost controller, with the age of this broker's metadata.
-    pub(crate) fn quorum_finding(&self) -> Option<Finding> {
+    pub fn quorum_finding(&self) -> Option<Finding> {
         // The status names the disk, which is the cause.
         if self.is_disk_hung() {
             return None;
@@ -117,20 +117,20 @@ impl ClusterView {
     }
 
     /// Whether this broker was removed. The metadata record may never reach it.
-    pub(crate) fn is_removed(&self) -> bool {
+    pub fn is_removed(&self) -> bool {
         self.heartbeat.is_removed() || self.metadata.image().is_broker_removed(self.broker)
     }
 
     /// Waits until this broker learns of its removal. Its metadata then freezes, so it must not serve.
-    pub(crate) async fn wait_until_removed(&self) {
+    pub async fn wait_until_removed(&self) {
         self.heartbeat.wait_until_removed().await;
     }
 
-    pub(crate) fn round_trips(&self) -> BTreeMap<BrokerId, Duration> {
+    pub fn round_trips(&self) -> BTreeMap<BrokerId, Duration> {
         self.peers.round_trips()
     }
 
-    pub(crate) fn peer_paths(&self) -> BTreeMap<BrokerId, PeerPath> {
+    pub fn peer_paths(&self) -> BTreeMap<BrokerId, PeerPath> {
         self.peers.paths()
     }
 

@@ -25,7 +25,7 @@ use super::wire::{self as convert, SnapshotContents};
 
 /// The new quorum could not be written.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum ForceQuorumError {
+pub enum ForceQuorumError {
     #[error(transparent)]
     Io(#[from] io::Error),
     #[error(transparent)]
@@ -88,7 +88,7 @@ impl OfflineNode {
         finish(&files, self.is_whole, term, node)
     }
 
-    pub(crate) fn finish(&self, disk: Arc<dyn Disk>, dir: &Path, node: u64) -> Result<(), ForceQuorumError> {
+    pub fn finish(&self, disk: Arc<dyn Disk>, dir: &Path, node: u64) -> Result<(), ForceQuorumError> {
         finish(&Files::new(disk, dir.to_owned()), self.is_whole, self.term(), node)
     }
 }

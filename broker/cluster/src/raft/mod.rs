@@ -24,12 +24,12 @@ mod log_store;
 mod machine;
 mod members;
 mod network;
-pub(crate) mod offline;
-pub(crate) mod progress;
+pub mod offline;
+pub mod progress;
 mod reserve;
 mod service;
 mod slow_votes;
-pub(crate) mod standalone;
+pub mod standalone;
 mod startup_check;
 pub(crate) mod transport;
 mod types;
@@ -425,7 +425,7 @@ impl RaftMetadata {
     }
 
     /// Whether a majority confirms that this node still leads in `term`. The image then has every change from before the call.
-    pub(crate) async fn confirm_leadership(&self, term: u64) -> bool {
+    pub async fn confirm_leadership(&self, term: u64) -> bool {
         let confirmed = self.node.raft.ensure_linearizable(openraft::ReadPolicy::ReadIndex);
         let confirmed = tokio::time::timeout(limits::RAFT_ELECTION_TIME_MAX, confirmed).await;
         matches!(confirmed, Ok(Ok(_))) && self.quorum().term == term

@@ -23,7 +23,7 @@ const METADATA_PARTITION: TopicPartition =
     TopicPartition { topic: TopicId::METADATA, partition: PartitionIndex(0) };
 
 #[derive(Debug)]
-pub(crate) struct OfflineNode {
+pub struct OfflineNode {
     pub(super) node: Option<u64>,
     pub(super) vote: Option<Vote>,
     /// The last entry of the node's log.
@@ -31,16 +31,16 @@ pub(crate) struct OfflineNode {
     /// The nodes of the quorum, from the last entry that names them.
     pub(super) membership: Membership,
     /// The image after all entries, including those not known to be committed, because they may be.
-    pub(crate) image: Arc<Image>,
+    pub image: Arc<Image>,
     /// When the node last wrote its log; `None` if it did not since its last snapshot.
     pub(crate) changed_at: Option<Timestamp>,
     /// Whether every entry that was on disk could be read.
-    pub(crate) is_whole: bool,
+    pub is_whole: bool,
 }
 
 /// The files cannot be read.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum OfflineError {
+pub enum OfflineError {
     #[error(transparent)]
     File(#[from] FileError),
     #[error(transparent)]
@@ -52,7 +52,7 @@ pub(crate) fn is_node_directory(disk: &dyn Disk, dir: &Path) -> bool {
 }
 
 /// Reads a cluster node's metadata directory. Fails if a file cannot be read, or a small file is damaged.
-pub(crate) fn read(disk: &dyn Disk, dir: &Path) -> Result<OfflineNode, OfflineError> {
+pub fn read(disk: &dyn Disk, dir: &Path) -> Result<OfflineNode, OfflineError> {
     let stored = FileReader { disk, dir };
     let snapshot = stored.load_snapshot()?;
     let mut state = ReplayState::default();

@@ -12,24 +12,24 @@ use super::{Node, RaftMetadata, wire};
 
 /// The metadata log, from its leader's point of view.
 #[derive(Debug)]
-pub(crate) struct QuorumProgress {
-    pub(crate) leader: BrokerId,
-    pub(crate) term: u64,
+pub struct QuorumProgress {
+    pub leader: BrokerId,
+    pub term: u64,
     /// The number of committed entries.
-    pub(crate) committed: u64,
+    pub committed: u64,
     /// The voters and the learners, in the order of their broker ids.
-    pub(crate) nodes: Vec<NodeProgress>,
+    pub nodes: Vec<NodeProgress>,
 }
 
 #[derive(Debug)]
-pub(crate) struct NodeProgress {
-    pub(crate) node: u64,
-    pub(crate) member: Member,
-    pub(crate) is_voter: bool,
+pub struct NodeProgress {
+    pub node: u64,
+    pub member: Member,
+    pub is_voter: bool,
     /// The number of entries that the node has stored; `None` if it has acknowledged none in this term.
-    pub(crate) stored: Option<u64>,
+    pub stored: Option<u64>,
     /// The age of the last request that the node has acknowledged in this term.
-    pub(crate) silent_for: Option<Duration>,
+    pub silent_for: Option<Duration>,
 }
 
 /// The metadata quorum's leader cannot be reached. Holds the reason.
@@ -37,17 +37,17 @@ pub(crate) struct NodeProgress {
 #[error(
     "the metadata quorum has no leader that this broker reaches ({0}); try again, or start the brokers that are down"
 )]
-pub(crate) struct NoLeader(pub(crate) String);
+pub struct NoLeader(pub String);
 
 impl QuorumProgress {
     /// Whether a node was near the end of the committed entries at its last acknowledgement.
-    pub(crate) fn is_caught_up(&self, node: &NodeProgress) -> bool {
+    pub fn is_caught_up(&self, node: &NodeProgress) -> bool {
         node.stored.is_some_and(|stored| stored.saturating_add(LAG_ENTRIES_MAX) >= self.committed)
     }
 }
 
 impl RaftMetadata {
-    pub(crate) async fn progress(&self) -> Result<QuorumProgress, NoLeader> {
+    pub async fn progress(&self) -> Result<QuorumProgress, NoLeader> {
         let node = &self.node;
         let no_leader = |why: &str| NoLeader(why.to_owned());
         let (leader, member) = node.leader().ok_or_else(|| no_leader("none is elected"))?;

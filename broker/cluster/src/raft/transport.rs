@@ -5,12 +5,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use quire_engine::controller::partitions::handover::LeavingPartitions;
+use quire_node::config::HostPort;
+use quire_peers::peers::{PeerError, Peers, request_kind};
 use quire_protocol::rpc::peer::{HandoverRequest, LeavingPartition, request, response};
 use quire_protocol::{BrokerId, TopicPartition, limits};
 
 use super::{Member, RaftMetadata, Transport, TransportError};
-use crate::config::HostPort;
-use crate::peers::{PeerError, Peers, request_kind};
 
 /// Passes the Raft messages of other brokers to this broker's node.
 pub(crate) fn serve(peers: &Peers, metadata: RaftMetadata) {

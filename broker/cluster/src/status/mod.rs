@@ -9,6 +9,7 @@ use quire_base::tasks::join_all;
 use quire_engine::controller::Image;
 use quire_engine::controller::brokers::rolling;
 use quire_host::metadata_log::Metadata;
+use quire_peers::peers::{Peers, request_kind};
 use quire_protocol::advice::Sentence;
 use quire_protocol::rpc::peer::{StatusRequest, StatusResponse, request, response};
 use quire_protocol::{BrokerId, CollectBTree, sentence};
@@ -16,7 +17,6 @@ use quire_shard::LatePartitions;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use crate::peers::{Peers, request_kind};
 use crate::raft::RaftMetadata;
 
 /// A broker that lags by more than this many entries is behind in the metadata log.
@@ -32,17 +32,17 @@ pub(crate) enum PeerStatus {
 
 /// Reports this broker's status, and checks that of the others. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct BrokerStatus {
-    pub(crate) peers: Peers,
-    pub(crate) metadata: RaftMetadata,
+pub struct BrokerStatus {
+    pub peers: Peers,
+    pub metadata: RaftMetadata,
     /// The broker epoch of this process, once it has one.
-    pub(crate) epoch: watch::Receiver<Option<u64>>,
+    pub epoch: watch::Receiver<Option<u64>>,
     pub(crate) has_session: watch::Receiver<bool>,
-    pub(crate) is_stopping: watch::Receiver<bool>,
-    pub(crate) partitions: LatePartitions,
+    pub is_stopping: watch::Receiver<bool>,
+    pub partitions: LatePartitions,
     /// Whether [`BrokerStatus::check_own_replicas`] has found the whole cluster in sync.
     pub(crate) was_in_sync: Arc<AtomicBool>,
-    pub(crate) started_at: Instant,
+    pub started_at: Instant,
 }
 
 pub(crate) async fn query_status_within(peers: &Peers, broker: BrokerId, time_limit: Duration) -> PeerStatus {
@@ -53,7 +53,7 @@ pub(crate) async fn query_status_within(peers: &Peers, broker: BrokerId, time_li
 }
 
 impl BrokerStatus {
-    pub(crate) fn serve(&self) {
+    pub fn serve(&self) {
         self.peers.register(request_kind!(Status), self.clone(), |own, sender, _| async move {
             let epoch = *own.epoch.borrow();
             let has_controller = epoch.is_some() && *own.has_session.borrow();
@@ -76,7 +76,7 @@ impl BrokerStatus {
     ///
     /// # Errors
     /// The reasons to wait.
-    pub(crate) async fn check_safe_to_stop(&self) -> Result<(), Sentence> {
+    pub async fn check_safe_to_stop(&self) -> Result<(), Sentence> {
         let applied = self.metadata.quorum().applied;
         let image = self.image_if_safe_to_stop()?;
         let active: Vec<_> =
@@ -104,7 +104,7 @@ impl BrokerStatus {
     ///
     /// # Errors
     /// The reasons to wait.
-    pub(crate) async fn check_own_replicas(&self) -> Result<(), String> {
+    pub async fn check_own_replicas(&self) -> Result<(), String> {
         if !self.was_in_sync.load(Ordering::Relaxed) {
             self.check_safe_to_stop().await?;
             self.was_in_sync.store(true, Ordering::Relaxed);
@@ -114,7 +114,7 @@ impl BrokerStatus {
     }
 
     /// Asks every voter for its status, and returns those that have a controller.
-    pub(crate) async fn probe_voters(&self) -> Vec<BrokerId> {
+    pub async fn probe_voters(&self) -> Vec<BrokerId> {
         let voters = self.metadata.quorum().voters.values().copied().collect_set();
         let probe = |voter| async move {
             timeout(PROBE_TIMEOUT, self.query_peer(voter)).await.unwrap_or(PeerStatus::Silent)

@@ -11,7 +11,7 @@ use super::{Operation, Requester, Resource};
 const NEEDS_ADMINISTRATOR: &str = "only administrators may do that";
 
 /// Names the entry that decides, or the narrowest command that grants the operation.
-pub(in crate::handlers) fn explain(
+pub(crate) fn explain(
     image: &Image,
     requester: Requester,
     operation: Operation,
@@ -96,7 +96,7 @@ fn grant_command(principal: &str, permission: &str, scope: &str, note: &str) -> 
 }
 
 /// Returns the arguments with which `quire acl` adds or removes an entry.
-pub(in crate::handlers) fn arguments_of(entry: &Entry) -> String {
+pub(crate) fn arguments_of(entry: &Entry) -> String {
     let binding = entry.binding();
     let (principal, name) = (shell_quote(&binding.principal), shell_quote(&binding.name));
     let permission = match entry.role() {

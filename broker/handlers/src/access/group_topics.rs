@@ -13,10 +13,10 @@ use quire_shard::error::Result;
 use super::{
     Operation, Requester, Resource, authorize_in, is_allowed, may_describe, record_refusal, refusal, verb_of,
 };
-use crate::handlers::caller::Caller;
+use crate::caller::Caller;
 
 /// Fails unless the caller has this permission on each topic that the group reads for another principal.
-pub(in crate::handlers) fn check_all(
+pub(crate) fn check_all(
     caller: &Caller,
     image: &Image,
     operation: Operation,
@@ -26,11 +26,7 @@ pub(in crate::handlers) fn check_all(
 }
 
 /// Like [`check_all`] for a description, which omits hidden topics. Their offsets alone do not hide a group that has a visible topic.
-pub(in crate::handlers) fn check_visible(
-    caller: &Caller,
-    image: &Image,
-    group: &GroupDescription,
-) -> Result<()> {
+pub(crate) fn check_visible(caller: &Caller, image: &Image, group: &GroupDescription) -> Result<()> {
     let mut topics = topics_of(image, group);
     if topics.iter().any(|name| may_describe(image, caller.requester(), name)) {
         topics.retain(|name| group.members.iter().any(|member| member.record.topics.contains(*name)));

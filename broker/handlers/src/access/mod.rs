@@ -19,19 +19,19 @@ use quire_engine::group::ShareRequest;
 use quire_engine::group::request::{Commit, Request};
 use quire_protocol::advice::Sentence;
 use quire_protocol::{ErrorCode, TopicId, TopicPartition, command, is_internal_topic, sentence};
+use quire_services::audit::Protocol;
 use quire_shard::error::{RequestError, Result};
 use tokio::sync::watch;
 
 use super::audit::record_refusal;
 use super::caller::Caller;
-use crate::audit::Protocol;
 pub(super) use advice::{arguments_of, explain};
 pub(super) use quire_engine::controller::image::acls::{Requester, Resource};
 pub(super) use quire_protocol::acl::Operation;
 
 /// The purpose for which a caller uses a group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum GroupAction {
+pub enum GroupAction {
     /// Finding the coordinator, which every other action starts with.
     Locate,
     Join,
@@ -46,7 +46,7 @@ pub(crate) enum GroupAction {
 }
 
 /// The permission of an open stream. It is checked again whenever permissions change.
-pub(crate) struct StreamPermission<'a> {
+pub struct StreamPermission<'a> {
     caller: &'a Caller,
     operation: Operation,
     partition: TopicPartition,
@@ -68,7 +68,7 @@ impl<'a> StreamPermission<'a> {
     }
 
     /// Fails if the permission was revoked. Costs one atomic load while nothing has changed.
-    pub(crate) fn check(&mut self) -> Result<()> {
+    pub fn check(&mut self) -> Result<()> {
         if self.changes.has_changed().unwrap_or(false) {
             let changes = self.caller.permission_changes();
             self.check_again()?;
@@ -78,7 +78,7 @@ impl<'a> StreamPermission<'a> {
     }
 
     /// Waits until the permission is revoked, and returns the error to send. Cancel-safe.
-    pub(crate) async fn wait_until_revoked(&mut self) -> RequestError {
+    pub async fn wait_until_revoked(&mut self) -> RequestError {
         while self.changes.changed().await.is_ok() {
             if let Err(error) = self.check_again() {
                 return error;
@@ -99,7 +99,7 @@ impl<'a> StreamPermission<'a> {
 }
 
 impl GroupAction {
-    pub(crate) fn of(request: &Request) -> GroupAction {
+    pub fn of(request: &Request) -> GroupAction {
         match request {
             Request::Heartbeat(_) | Request::Disconnected(_) | Request::Classic(_) | Request::Rematch(_) => {
                 GroupAction::Join
@@ -128,7 +128,7 @@ impl GroupAction {
     }
 
     /// Returns the action of a commit in a transaction. The coordinator may ignore a member without a generation.
-    pub(crate) fn of_transactional(commit: &Commit) -> GroupAction {
+    pub fn of_transactional(commit: &Commit) -> GroupAction {
         match &commit.sender {
             Some(sender) if sender.epoch.0 >= 0 => GroupAction::Commit,
             _ => GroupAction::CommitFromOutside,

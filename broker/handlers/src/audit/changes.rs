@@ -23,11 +23,11 @@ use quire_protocol::quota::{CLIENT_KEYS_WITHOUT_EFFECT, IP_KEY, QuotaChange, Quo
 use quire_protocol::topic_config;
 use quire_protocol::topic_config::kafka::REQUESTED;
 use quire_protocol::{BrokerId, TopicPartition};
+use quire_services::audit::{Event, Kind};
 use serde_json::{Value, json};
 
-use crate::audit::{Event, Kind};
-use crate::handlers::context::Context;
-use crate::handlers::login::scram_name;
+use crate::context::Context;
+use crate::login::scram_name;
 
 /// Returns the events of a client's request to the controller: one for each permission or quota entity, otherwise at most one.
 pub(super) fn of_metadata(image: &Image, request: &Request) -> Vec<Event> {

@@ -8,15 +8,15 @@ mod changes;
 use quire_engine::controller::{Request, Response};
 use quire_engine::group::request as group;
 use quire_host::metadata_log::ProposeError;
+use quire_node::tls::refusals::RefusedCertificate;
 use quire_protocol::ErrorCode;
+use quire_services::audit::{Event, Kind, Origin, Outcome};
 use quire_shard::error::RequestError;
 
 use super::access::{Operation, Resource};
 use super::caller::Caller;
 use super::context::Context;
 use super::login::CERTIFICATE_MECHANISM;
-use crate::audit::{Event, Kind, Origin, Outcome};
-use crate::tls::refusals::RefusedCertificate;
 
 /// A change in progress. If it is dropped, as when its client disconnects, it is recorded with an unknown result.
 #[must_use]
@@ -53,12 +53,12 @@ pub(super) fn record_foreign_member(caller: &Caller, group: &str) {
 }
 
 /// Records an event that the caller caused.
-pub(crate) fn record(caller: &Caller, event: impl FnOnce() -> Event) {
+pub fn record(caller: &Caller, event: impl FnOnce() -> Event) {
     caller.context.audit(|| event().by(caller.origin()));
 }
 
 /// Records a login. `principal` must be verified, or the name of a user: any other name may be a misplaced password.
-pub(crate) fn record_login(
+pub fn record_login(
     context: &Context,
     client: &Origin,
     principal: Option<&str>,
@@ -93,7 +93,7 @@ pub(super) fn record_refused_certificate(
 }
 
 /// Records a handshake that failed on a listener that takes certificates. `cause` applies if no certificate was `refused`.
-pub(crate) fn record_failed_handshake(
+pub fn record_failed_handshake(
     context: &Context,
     client: &Origin,
     refused: Option<&RefusedCertificate>,

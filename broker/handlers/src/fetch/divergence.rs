@@ -6,9 +6,9 @@ use quire_shard::error::RequestError;
 use quire_shard::{PartitionHandle, not_leader_error};
 use quire_storage::epochs::Divergence;
 
-use crate::handlers::caller::Caller;
-use crate::handlers::offsets;
-use crate::handlers::reading::archived;
+use crate::caller::Caller;
+use crate::offsets;
+use crate::reading::archived;
 
 /// Returns where the log diverges from the consumer's position. `last_epoch` is the last read record's leader
 /// epoch. Fails if only the leader can tell, or if the leader's high watermark is not confirmed yet.

@@ -3,6 +3,7 @@
 mod divergence;
 
 use futures_util::future::{BoxFuture, OptionFuture};
+use quire_node::shutdown::Stopping;
 use quire_protocol::stream::{Diverging, Start};
 use quire_protocol::transaction::IsolationLevel;
 use quire_protocol::{ErrorCode, LeaderEpoch, Offset, TopicPartition};
@@ -17,10 +18,9 @@ use super::caller::Caller;
 use super::group_gaps::GapReporter;
 use super::offsets;
 use super::reading::{FrameReader, Read, ReadOutcome, readable_end};
-use crate::shutdown::Stopping;
 
 /// A consumer's position in a partition.
-pub(crate) struct Reader<'a> {
+pub struct Reader<'a> {
     caller: &'a Caller,
     permission: StreamPermission<'a>,
     reading: FrameReader<'a>,
@@ -37,7 +37,7 @@ pub(crate) struct Reader<'a> {
 
 /// Starts reading, or returns where the log diverges from the records that the caller read before. Fails if
 /// the caller may not consume the partition, this broker cannot serve it, or the position is out of range.
-pub(crate) async fn open(
+pub async fn open(
     caller: &Caller,
     id: TopicPartition,
     start: Start,
@@ -77,22 +77,22 @@ pub(crate) async fn open(
 
 impl<'a> Reader<'a> {
     /// Returns the first offset not read yet.
-    pub(crate) fn position(&self) -> Offset {
+    pub fn position(&self) -> Offset {
         self.next
     }
 
     /// Returns the log start offset and the offset up to which consumers may read.
-    pub(crate) fn readable_range(&self) -> (Offset, Offset) {
+    pub fn readable_range(&self) -> (Offset, Offset) {
         self.reading.partition.readable_range(self.reading.isolation)
     }
 
-    pub(crate) fn leader_epoch(&self) -> LeaderEpoch {
+    pub fn leader_epoch(&self) -> LeaderEpoch {
         self.reading.partition.leader_epoch()
     }
 
     /// Reads up to `bytes_max` of frames, or one longer frame. Returns `None` at the readable end, during a download, or if
     /// `bytes_max` is 0. Fails if the partition is no longer served here, or retention passed the position.
-    pub(crate) async fn next(&mut self, bytes_max: usize) -> Result<Option<Read<'a>>> {
+    pub async fn next(&mut self, bytes_max: usize) -> Result<Option<Read<'a>>> {
         // Mark the change as seen before reading any state, so that `changed` misses nothing.
         if self.changes.borrow_and_update().is_closed || self.stopping.is_requested() {
             return Err(self.closed_error());
@@ -134,7 +134,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Waits until [`Reader::next`] may return a different result. Cancel-safe. Fails if the partition is gone.
-    pub(crate) async fn wait_for_change(&mut self) -> Result<()> {
+    pub async fn wait_for_change(&mut self) -> Result<()> {
         // The next read checks everything, whichever branch is taken.
         tokio::select! {
             biased;

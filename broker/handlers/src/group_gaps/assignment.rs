@@ -17,15 +17,15 @@ use quire_protocol::{CollectBTree, Offset, TopicPartition};
 use tokio::time::sleep;
 
 use super::{end_lookups, log_bounds};
-use crate::handlers::context::Context;
-use crate::handlers::group_lag::look_up_backlogs;
+use crate::context::Context;
+use crate::group_lag::look_up_backlogs;
 
 /// Together these outlast a leader's failover or restart.
 const LATE_REPORTS_MAX: usize = 60;
 const LATE_REPORT_PAUSE: Duration = Duration::from_secs(1);
 
 /// Prepares the coordinator for a request of one of Kafka's clients.
-pub(in crate::handlers) async fn prepare_kafka_request(context: &Arc<Context>, request: &Request) {
+pub(crate) async fn prepare_kafka_request(context: &Arc<Context>, request: &Request) {
     match request {
         Request::FetchOffsets(fetch) | Request::FetchStableOffsets(fetch) => {
             if let FetchOffsets { group, partitions: Some(wanted), fetcher: Some(fetcher) } = fetch {
@@ -43,7 +43,7 @@ pub(in crate::handlers) async fn prepare_kafka_request(context: &Arc<Context>, r
 }
 
 /// A native member commits its own start, and continues at the log start by itself.
-pub(in crate::handlers) async fn prepare_native_fetch(context: &Context, fetch: &FetchOffsets) {
+pub(crate) async fn prepare_native_fetch(context: &Context, fetch: &FetchOffsets) {
     let image = context.image();
     let compacted =
         Vec::from_iter(fetch.partitions.iter().flatten().copied().filter(|id| is_compacted(&image, id)));
@@ -58,7 +58,7 @@ pub(in crate::handlers) async fn prepare_native_fetch(context: &Context, fetch: 
 }
 
 /// Reports that these positions are chosen now, so that the tombstones which are gone by now need not be a loss.
-pub(in crate::handlers) async fn report_chosen(
+pub(crate) async fn report_chosen(
     context: &Context,
     group: &Arc<str>,
     mut targets: Vec<(TopicPartition, Offset)>,

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use quire_engine::group::{LogReport, Reader};
 use quire_host::metadata_log::Metadata;
+use quire_peers::peers::{failure, request_kind};
 use quire_protocol::rpc::peer::{EndLookupsRequest, EndLookupsResponse, request, response};
 use quire_protocol::sync::lock;
 use quire_protocol::{BrokerId, ErrorCode, Offset, TopicPartition, limits};
@@ -17,9 +18,8 @@ use tokio::time::{Instant, sleep};
 
 use super::reads::reader_of;
 use super::{ENTRIES_MAX, GroupGaps, decode_position, decode_reader, encode_reader};
-use crate::handlers::caller::Caller;
-use crate::handlers::group_lag::encode_position;
-use crate::peers::{failure, request_kind};
+use crate::caller::Caller;
+use crate::group_lag::encode_position;
 
 /// A client that needs both ends of a log looks up the second within this time.
 const SECOND_LOOKUP_TIME: Duration = Duration::from_millis(500);
@@ -42,7 +42,7 @@ pub(super) struct Lookups {
 
 impl GroupGaps {
     /// Remembers a Kafka client's ListOffsets. `end` is the result, if the client has asked for the end.
-    pub(crate) fn on_offset_lookup(
+    pub fn on_offset_lookup(
         &self,
         caller: &Caller,
         client: &str,

@@ -5,34 +5,34 @@ use std::sync::Arc;
 
 use quire_engine::controller::Image;
 use quire_engine::group::Groups;
+use quire_node::findings::{Finding, list_first};
+use quire_node::health_checks::Check;
 use quire_protocol::{Timestamp, command, sentence};
 
-use crate::findings::{Finding, list_first};
-use crate::handlers::context::Context;
-use crate::health_checks::Check;
+use crate::context::Context;
 
 /// The most groups that one broker's status names.
 const GROUPS_MAX: usize = 100;
 
 /// A group's losses that no operator has dismissed.
-pub(crate) struct LostRecords {
-    pub(crate) group: Arc<str>,
+pub struct LostRecords {
+    pub group: Arc<str>,
     /// The lost offsets of each topic, by name.
-    pub(crate) topics: BTreeMap<Arc<str>, u64>,
+    pub topics: BTreeMap<Arc<str>, u64>,
     /// When the latest loss was stored.
-    pub(crate) at: Timestamp,
+    pub at: Timestamp,
 }
 
 /// A finding about a group's losses.
-pub(crate) struct LossFinding {
-    pub(crate) finding: Finding,
+pub struct LossFinding {
+    pub finding: Finding,
     /// `None` if the reader of the status may not describe the group or its topics.
-    pub(crate) group: Option<Arc<str>>,
-    pub(crate) at: Timestamp,
+    pub group: Option<Arc<str>>,
+    pub at: Timestamp,
 }
 
 /// Returns the losses of the groups that this broker coordinates, sorted by group. Those of deleted topics are left out.
-pub(crate) async fn lost_records(context: &Context, image: &Image) -> Vec<LostRecords> {
+pub async fn lost_records(context: &Context, image: &Image) -> Vec<LostRecords> {
     let mut all = Vec::new();
     for group in context.features.coordinators.inspect_all(Groups::open_losses).await {
         let mut lost = LostRecords { group: group.group, topics: BTreeMap::new(), at: Timestamp::NONE };
@@ -51,10 +51,7 @@ pub(crate) async fn lost_records(context: &Context, image: &Image) -> Vec<LostRe
 }
 
 /// Returns a finding for each of the first groups. Its texts name only what is `visible`.
-pub(crate) fn findings(
-    all: &[LostRecords],
-    is_visible: impl Fn(&str, Option<&str>) -> bool,
-) -> Vec<LossFinding> {
+pub fn findings(all: &[LostRecords], is_visible: impl Fn(&str, Option<&str>) -> bool) -> Vec<LossFinding> {
     let describe = |LostRecords { group, topics, at }: &LostRecords| {
         let visible = Vec::from_iter(
             topics.keys().filter(|topic| is_visible(topic, Some(group))).map(ToString::to_string),

@@ -10,25 +10,24 @@
 
 mod assignment;
 mod end_lookups;
-pub(crate) mod losses;
+pub mod losses;
 mod reads;
 
 use std::collections::{HashMap, HashSet};
 use std::hash::{BuildHasher, RandomState};
 use std::sync::{Arc, Mutex};
 
+pub(super) use assignment::{prepare_kafka_request, prepare_native_fetch, report_chosen};
 use quire_base::threads::spawn_task;
+use quire_cluster::cluster::ClusterView;
 use quire_engine::group::{LogBounds, LogReport, Reader, Request};
+use quire_peers::coordinator::Coordinators;
 use quire_protocol::rpc::peer::{self, Backlog};
 use quire_protocol::sync::lock;
 use quire_protocol::{Offset, PartitionIndex, TopicId, TopicPartition};
 use quire_shard::error::Result;
+pub use reads::{GapOutcome, GapReporter};
 use tokio::sync::Semaphore;
-
-use crate::cluster::ClusterView;
-use crate::coordinator::Coordinators;
-pub(super) use assignment::{prepare_kafka_request, prepare_native_fetch, report_chosen};
-pub(crate) use reads::{GapOutcome, GapReporter};
 
 /// The most entries in each table, in about 10 MiB. Beyond that, the table starts empty again.
 const ENTRIES_MAX: usize = 200_000;
@@ -36,7 +35,7 @@ const ENTRIES_MAX: usize = 200_000;
 const BACKGROUND_REPORTS_MAX: usize = 1024;
 
 /// The tables are in memory, so a restart can hide a loss.
-pub(crate) struct GroupGaps {
+pub struct GroupGaps {
     cluster: ClusterView,
     coordinators: Coordinators,
     hasher: RandomState,
@@ -48,7 +47,7 @@ pub(crate) struct GroupGaps {
 }
 
 impl GroupGaps {
-    pub(crate) fn start(cluster: &ClusterView, coordinators: Coordinators) -> Arc<GroupGaps> {
+    pub fn start(cluster: &ClusterView, coordinators: Coordinators) -> Arc<GroupGaps> {
         let gaps = Arc::new(GroupGaps {
             cluster: cluster.clone(),
             coordinators,

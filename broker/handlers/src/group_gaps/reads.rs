@@ -10,15 +10,15 @@ use futures_util::FutureExt;
 use quire_base::tasks::join_all;
 use quire_engine::group::{LogBounds, LogReport, Reader, ReadingGroup};
 use quire_host::metadata_log::Metadata;
+use quire_peers::peers::{PeerError, failure, request_kind};
 use quire_protocol::rpc::peer::{ReadGapRequest, ReadGapResponse, request, response};
 use quire_protocol::{CollectBTree, ErrorCode, OFFSETS_TOPIC, Offset, TopicPartition, is_internal_topic};
 use tokio::time::{Instant, sleep};
 
 use super::{GroupGaps, decode_position, decode_reader, encode_reader};
-use crate::handlers::authorized::ReadablePartition;
-use crate::handlers::caller::Caller;
-use crate::handlers::group_lag::encode_position;
-use crate::peers::{PeerError, failure, request_kind};
+use crate::authorized::ReadablePartition;
+use crate::caller::Caller;
+use crate::group_lag::encode_position;
 
 /// The read waits for the report, and with it the other partitions of a Kafka fetch.
 const REPORT_TIME_MAX: Duration = Duration::from_secs(3);
@@ -30,7 +30,7 @@ const NATIVE_RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// Reports the gaps that one reader finds in one partition, each once.
 #[derive(Debug, Default)]
-pub(crate) struct GapReporter {
+pub struct GapReporter {
     /// The position and the log start of the last report of deleted records, with its outcome.
     deleted: Option<(Offset, Offset, GapOutcome)>,
     /// The removed tombstones below this offset were reported.
@@ -40,7 +40,7 @@ pub(crate) struct GapReporter {
 
 /// The outcome of a read before the log start.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum GapOutcome {
+pub enum GapOutcome {
     /// The reader is a group's consumer, and continues at the log start.
     Resumes { log_start: Offset },
     /// The offset is out of range.
@@ -51,7 +51,7 @@ pub(crate) enum GapOutcome {
 
 impl GapReporter {
     /// Reports a read before the log start. `client` is a Kafka client's id.
-    pub(crate) async fn report_deleted(
+    pub async fn report_deleted(
         &mut self,
         caller: &Caller,
         client: Option<&str>,
@@ -100,12 +100,12 @@ impl GapReporter {
     }
 
     /// Whether a read from this offset must call [`Self::report_tombstones`] first.
-    pub(crate) fn misses_tombstones(&self, from: Offset, tombstones_to: Offset) -> bool {
+    pub fn misses_tombstones(&self, from: Offset, tombstones_to: Offset) -> bool {
         from.max(self.tombstones_to) < tombstones_to
     }
 
     /// Reports a read before removed tombstones. The read continues in any case, because the records that are left are valid.
-    pub(crate) async fn report_tombstones(
+    pub async fn report_tombstones(
         &mut self,
         caller: &Caller,
         client: Option<&str>,

@@ -9,16 +9,16 @@ use quire_base::budget::Account;
 use quire_base::tasks::{blocking, join_all};
 use quire_engine::controller::Image;
 use quire_host::clock::{Clock, SystemClock};
+use quire_peers::peers::{Peers, request_kind};
 use quire_protocol::rpc::peer::{Backlog, BacklogsRequest, BacklogsResponse, LogPosition, request, response};
 use quire_protocol::transaction::IsolationLevel;
 use quire_protocol::{BrokerId, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition, limits};
+use quire_services::archive::reader::{ArchiveReader, ArchivedLog};
 use quire_shard::{LatePartitions, PartitionHandle};
 use tokio::time::timeout;
 
-use crate::archive::reader::{ArchiveReader, ArchivedLog};
-use crate::handlers::offsets::OPTIONAL_LOOKUP_TIME_MAX;
-use crate::handlers::reading::{VisibleLog, archived};
-use crate::peers::{Peers, request_kind};
+use crate::offsets::OPTIONAL_LOOKUP_TIME_MAX;
+use crate::reading::{VisibleLog, archived};
 
 /// Each position may cost a read from the disk, and the request shares the heartbeats' connection.
 const POSITIONS_PER_REQUEST: usize = 256;
@@ -62,16 +62,16 @@ pub(super) async fn fetch_from(peers: &Peers, leader: BrokerId, positions: BTree
 }
 
 /// Returns the offsets of the leader's log.
-pub(in crate::handlers) fn log_offsets(backlog: &Backlog) -> Range<Offset> {
+pub(crate) fn log_offsets(backlog: &Backlog) -> Range<Offset> {
     Offset(backlog.log_start())..Offset(backlog.high_watermark)
 }
 
-pub(in crate::handlers) fn encode_position((id, offset): &Position) -> LogPosition {
+pub(crate) fn encode_position((id, offset): &Position) -> LogPosition {
     LogPosition { topic_id: id.topic.0.to_vec().into(), partition: id.partition.0, offset: offset.0 }
 }
 
 /// `archive` is set once the broker has started.
-pub(crate) fn serve(
+pub fn serve(
     peers: &Peers,
     partitions: LatePartitions,
     archive: Arc<OnceLock<Arc<ArchiveReader>>>,

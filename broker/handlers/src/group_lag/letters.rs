@@ -10,23 +10,23 @@ use futures_util::future::join_all;
 use quire_engine::controller::Image;
 use quire_engine::controller::image::Topic;
 use quire_engine::controller::image::mirrors::MirrorState;
+use quire_peers::coordinator::Coordinators;
+use quire_peers::peers::Peers;
 use quire_protocol::dead_letter::TOPIC_SETTING;
 use quire_protocol::sent_letters::{self, POOL_TOPIC_SUFFIX, SentLetters};
 use quire_protocol::topic_config::archive::is_on;
 use quire_protocol::{CollectBTree, OFFSETS_TOPIC, Offset, PartitionIndex, TopicPartition};
 
 use super::leaders::{fetch_backlogs, log_offsets, positions_by_leader};
-use crate::coordinator::Coordinators;
-use crate::peers::Peers;
 
 /// The outstanding letters of one topic.
 #[derive(Debug)]
-pub(crate) struct TopicLetters {
-    pub(crate) topic: Arc<str>,
+pub struct TopicLetters {
+    pub topic: Arc<str>,
     /// `GROUP`, if only its name `GROUP.dead` marks the topic. Another broker may coordinate that group, so the rules check that it exists.
-    pub(crate) group: Option<String>,
+    pub group: Option<String>,
     /// Omits the partitions whose leaders do not respond.
-    pub(crate) outstanding: u64,
+    pub outstanding: u64,
 }
 
 /// Returns the topics that this broker counts, those with the most letters first.

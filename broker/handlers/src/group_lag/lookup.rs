@@ -9,7 +9,7 @@ use quire_protocol::{BrokerId, CollectBTree, Offset, TopicPartition};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::leaders::{fetch_backlogs, positions_by_leader};
-use crate::handlers::context::Context;
+use crate::context::Context;
 
 /// One partition without a leader must not keep a member from the others.
 const LOOKUP_TIME_MAX: Duration = Duration::from_secs(2);
@@ -17,7 +17,7 @@ const LOOKUP_PAUSE: Duration = Duration::from_millis(50);
 
 /// Returns the backlog after each position whose leader responds in time. The lookup of an `is_awaited` partition is repeated, because
 /// the leaders of a new topic need a moment to open their logs.
-pub(in crate::handlers) async fn look_up_backlogs(
+pub(crate) async fn look_up_backlogs(
     context: &Context,
     positions: Vec<(TopicPartition, Offset)>,
     is_awaited: impl Fn(&TopicPartition) -> bool + Sync,

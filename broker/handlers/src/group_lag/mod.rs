@@ -23,9 +23,9 @@ use tokio::time::{Instant, timeout};
 
 use super::context::Context;
 use leaders::Backlogs;
-pub(crate) use leaders::serve;
+pub use leaders::serve;
 pub(super) use leaders::{encode_position, log_offsets};
-pub(crate) use letters::TopicLetters;
+pub use letters::TopicLetters;
 pub(super) use lookup::look_up_backlogs;
 pub(crate) use starts::find_starts;
 
@@ -41,7 +41,7 @@ const ABANDONED_AFTER: Duration = Duration::from_secs(10 * 60);
 
 /// The last measurement. Only scrapes start one.
 #[derive(Default)]
-pub(crate) struct LagMeter {
+pub struct LagMeter {
     /// When the next measurement may start. It is locked while one runs.
     due_at: Arc<Mutex<Option<Instant>>>,
     latest: watch::Sender<Option<(Instant, Arc<Measurement>)>>,
@@ -49,26 +49,26 @@ pub(crate) struct LagMeter {
 
 /// The figures of one measurement. The most urgent come first, because a scrape may omit the last.
 #[derive(Default)]
-pub(crate) struct Measurement {
-    pub(crate) lags: Vec<TopicLag>,
-    pub(crate) letters: Vec<TopicLetters>,
+pub struct Measurement {
+    pub lags: Vec<TopicLag>,
+    pub letters: Vec<TopicLetters>,
 }
 
 /// A group's lag in one topic.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct TopicLag {
-    pub(crate) group: Arc<str>,
-    pub(crate) topic: TopicId,
+pub struct TopicLag {
+    pub group: Arc<str>,
+    pub topic: TopicId,
     /// Whether the figures cover any partition.
-    pub(crate) is_measured: bool,
+    pub is_measured: bool,
     /// The partitions that they omit: the leader is silent, or there are records and no offset. Only the member has its position then.
-    pub(crate) unmeasured: u32,
-    pub(crate) records: u64,
+    pub unmeasured: u32,
+    pub records: u64,
     /// The time since the oldest unprocessed record was appended.
-    pub(crate) age: Duration,
+    pub age: Duration,
     /// For a backlog without members: the part of `age` since the last commit. Consumers that assign partitions to themselves
     /// are not members, but they commit.
-    pub(crate) unattended: Option<Duration>,
+    pub unattended: Option<Duration>,
 }
 
 #[derive(Default)]
@@ -80,7 +80,7 @@ struct TopicSum {
 }
 
 /// Returns the lags and the outstanding dead letters.
-pub(crate) async fn current_lags(context: &Arc<Context>) -> Arc<Measurement> {
+pub async fn current_lags(context: &Arc<Context>) -> Arc<Measurement> {
     let meter = &context.features.lag;
     let started_at = Instant::now();
     if let Ok(mut due_at) = Arc::clone(&meter.due_at).try_lock_owned()

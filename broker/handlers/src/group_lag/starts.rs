@@ -13,7 +13,7 @@ use quire_protocol::{CollectBTree, Offset, PartitionIndex, TopicPartition};
 use tokio::time::timeout;
 
 use super::leaders::{fetch_from, positions_by_leader};
-use crate::handlers::context::Context;
+use crate::context::Context;
 
 /// A group must be paused in an outage too, so the request continues without a silent leader after this time.
 const LOOKUP_TIME_MAX: Duration = Duration::from_secs(3);

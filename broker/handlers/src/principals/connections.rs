@@ -6,19 +6,19 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use quire_base::tasks::join_all;
+use quire_cluster::cluster::ClusterView;
 use quire_engine::controller::Image;
 use quire_host::metadata_log::Metadata;
+use quire_peers::peers::request_kind;
 use quire_protocol::BrokerId;
 use quire_protocol::rpc::peer::{
     ClientConnections, ConnectionsRequest, ConnectionsResponse, request, response,
 };
 use quire_protocol::sync::lock;
+use quire_services::audit::Protocol;
 
-use crate::audit::Protocol;
-use crate::cluster::ClusterView;
-use crate::handlers::context::Context;
-use crate::handlers::login::Login;
-use crate::peers::request_kind;
+use crate::context::Context;
+use crate::login::Login;
 
 /// A revocation waits this long for a broker that has just failed.
 const RESPONSE_TIME_MAX: Duration = Duration::from_secs(2);
@@ -28,7 +28,7 @@ const ISSUER_CHARS_MAX: usize = 64;
 
 /// How a client has logged in.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum CredentialKind {
+pub enum CredentialKind {
     Profile,
     OutsideCertificate,
     Password,
@@ -39,7 +39,7 @@ pub(crate) enum CredentialKind {
 
 /// This broker's connections that have logged in.
 #[derive(Default)]
-pub(crate) struct ConnectionList(Mutex<Entries>);
+pub struct ConnectionList(Mutex<Entries>);
 
 #[derive(Default)]
 struct Entries {
@@ -48,30 +48,30 @@ struct Entries {
 }
 
 /// Removes its connection from the list when it is dropped.
-pub(crate) struct ListedConnection {
+pub struct ListedConnection {
     list: Arc<ConnectionList>,
     number: u64,
 }
 
 /// One broker's connections that have the same principal, client address and credential.
 #[derive(Debug)]
-pub(crate) struct Connections {
-    pub(crate) broker: BrokerId,
-    pub(crate) principal: String,
-    pub(crate) host: IpAddr,
-    pub(crate) protocol: Protocol,
-    pub(crate) credential: CredentialKind,
+pub struct Connections {
+    pub broker: BrokerId,
+    pub principal: String,
+    pub host: IpAddr,
+    pub protocol: Protocol,
+    pub credential: CredentialKind,
     /// The issuer of an outside certificate.
-    pub(crate) issuer: String,
-    pub(crate) count: u64,
+    pub issuer: String,
+    pub count: u64,
 }
 
 /// The connections of all running brokers.
 #[derive(Debug, Default)]
-pub(crate) struct ClusterConnections {
-    pub(crate) rows: Vec<Connections>,
+pub struct ClusterConnections {
+    pub rows: Vec<Connections>,
     /// The running brokers that did not report all their connections.
-    pub(crate) unreported: Vec<BrokerId>,
+    pub unreported: Vec<BrokerId>,
 }
 
 impl CredentialKind {
@@ -84,7 +84,7 @@ impl CredentialKind {
         (CredentialKind::None, "none"),
     ];
 
-    pub(crate) fn name(self) -> &'static str {
+    pub fn name(self) -> &'static str {
         CredentialKind::NAMES.into_iter().find(|(kind, _)| *kind == self).expect("every kind has a name").1
     }
 
@@ -95,7 +95,7 @@ impl CredentialKind {
 
 impl ConnectionList {
     /// Returns an empty list, which the other brokers can ask for.
-    pub(crate) fn start(cluster: &ClusterView) -> Arc<ConnectionList> {
+    pub fn start(cluster: &ClusterView) -> Arc<ConnectionList> {
         let list = Arc::new(ConnectionList::default());
         let state = (Arc::clone(&list), cluster.metadata.changes());
         cluster.peers.register(request_kind!(Connections), state, |(list, images), _, request| async move {
@@ -105,7 +105,7 @@ impl ConnectionList {
         list
     }
 
-    pub(crate) fn add(self: &Arc<Self>, login: &Login, host: IpAddr, protocol: Protocol) -> ListedConnection {
+    pub fn add(self: &Arc<Self>, login: &Login, host: IpAddr, protocol: Protocol) -> ListedConnection {
         let mut entries = lock(&self.0);
         let number = entries.next_number;
         entries.next_number += 1;

@@ -1,13 +1,14 @@
 //! Lists everything that belongs to a principal. Its description, and the previews of its revocation and its deletion, use this one list.
 
 pub(crate) mod connections;
-pub(crate) mod preview;
+pub mod preview;
 
 use std::sync::Arc;
 
 use quire_engine::controller::Image;
 use quire_engine::controller::image::acls::Acl;
 use quire_engine::controller::image::logins::User;
+use quire_node::tls::clients::ANONYMOUS;
 use quire_protocol::acl::{AclBinding, PatternType, ResourceType};
 use quire_protocol::limits;
 use quire_shard::error::{RequestError, Result};
@@ -15,28 +16,27 @@ use quire_shard::error::{RequestError, Result};
 use super::access::{self, Operation, Resource};
 use super::caller::Caller;
 use super::join::{self, ListedToken};
-use crate::tls::clients::ANONYMOUS;
 use connections::ClusterConnections;
 
 /// A description has at most this many permissions, and this many groups.
 const LISTED_MAX: usize = 1000;
 
 /// The things in the metadata that belong to a principal, except its permissions.
-pub(crate) struct PrincipalState {
+pub struct PrincipalState {
     /// The entry with its profiles and passwords, or with its revocation.
-    pub(crate) user: Option<Arc<User>>,
-    pub(crate) join_tokens: Vec<ListedToken>,
+    pub user: Option<Arc<User>>,
+    pub join_tokens: Vec<ListedToken>,
     /// The groups whose dead letters get copies of records by this principal's permissions.
-    pub(crate) dead_letter_groups: Vec<String>,
+    pub dead_letter_groups: Vec<String>,
 }
 
-pub(crate) struct PrincipalDescription {
-    pub(crate) state: PrincipalState,
+pub struct PrincipalDescription {
+    pub state: PrincipalState,
     /// The permissions of the principal and of `*`.
-    pub(crate) roles: Vec<Acl>,
-    pub(crate) bindings: Vec<AclBinding>,
-    pub(crate) omitted_permissions: usize,
-    pub(crate) connections: ClusterConnections,
+    pub roles: Vec<Acl>,
+    pub bindings: Vec<AclBinding>,
+    pub omitted_permissions: usize,
+    pub connections: ClusterConnections,
 }
 
 impl PrincipalState {
@@ -56,7 +56,7 @@ impl PrincipalState {
 }
 
 /// Describes a principal, which need not be a user. Every client may ask about itself.
-pub(crate) async fn describe(caller: &Caller, name: &str) -> Result<PrincipalDescription> {
+pub async fn describe(caller: &Caller, name: &str) -> Result<PrincipalDescription> {
     if name != caller.principal {
         access::authorize(caller, Operation::Describe, Resource::Cluster)?;
     }

@@ -12,9 +12,9 @@ use quire_shard::error::{RequestError, Result};
 
 use super::PrincipalState;
 use super::connections::{ClusterConnections, Connections, CredentialKind};
-use crate::handlers::access::{self, Operation, Requester, Resource};
-use crate::handlers::caller::Caller;
-use crate::handlers::join;
+use crate::access::{self, Operation, Requester, Resource};
+use crate::caller::Caller;
+use crate::join;
 
 const NAMES_SHOWN: usize = 5;
 const SENTENCES_MAX: usize = 50;
@@ -25,16 +25,16 @@ const CHECKS_MAX: usize = 5_000_000;
 
 /// The changes to look at. The flag of a permission says whether it is added.
 #[derive(Default)]
-pub(crate) struct PlannedChanges {
-    pub(crate) roles: Vec<(Acl, bool)>,
-    pub(crate) bindings: Vec<(AclBinding, bool)>,
-    pub(crate) users: Vec<(String, UserAction)>,
+pub struct PlannedChanges {
+    pub roles: Vec<(Acl, bool)>,
+    pub bindings: Vec<(AclBinding, bool)>,
+    pub users: Vec<(String, UserAction)>,
     /// The topics whose records get another name, each with that name.
-    pub(crate) copies: Vec<(String, String)>,
+    pub copies: Vec<(String, String)>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum UserAction {
+pub enum UserAction {
     Create,
     /// A new profile or password, which ends no login.
     AddCredential,
@@ -47,21 +47,21 @@ pub(crate) enum UserAction {
 
 /// The effects of the changes, as sentences.
 #[derive(Default)]
-pub(crate) struct Preview {
+pub struct Preview {
     /// The effects that the user should confirm.
-    pub(crate) warnings: Vec<Sentence>,
+    pub warnings: Vec<Sentence>,
     /// The topics that the changes open without naming them, which the user should confirm too.
-    pub(crate) openings: Vec<Sentence>,
-    pub(crate) notes: Vec<Sentence>,
-    pub(crate) remaining: Vec<RemainingGrant>,
+    pub openings: Vec<Sentence>,
+    pub notes: Vec<Sentence>,
+    pub remaining: Vec<RemainingGrant>,
 }
 
 /// A grant that still allows something that a removed grant has allowed.
-pub(crate) struct RemainingGrant {
-    pub(crate) sentence: Sentence,
+pub struct RemainingGrant {
+    pub sentence: Sentence,
     /// `None` for the built-in administrator.
-    pub(crate) entry: Option<Entry>,
-    pub(crate) is_whole: bool,
+    pub entry: Option<Entry>,
+    pub is_whole: bool,
 }
 
 struct Previewer<'a> {
@@ -72,7 +72,7 @@ struct Previewer<'a> {
     preview: Preview,
 }
 
-pub(crate) async fn preview(caller: &Caller, changes: PlannedChanges) -> Result<Preview> {
+pub async fn preview(caller: &Caller, changes: PlannedChanges) -> Result<Preview> {
     authorize(caller, &changes)?;
     let narrows = changes.roles.iter().any(|(_, is_added)| !is_added)
         || changes.bindings.iter().any(|(entry, is_added)| entry.is_denial() == *is_added);

@@ -10,7 +10,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::{JoinHandle, spawn_blocking};
 
 #[derive(Debug, Default)]
-pub(crate) enum ReadAheadState {
+pub enum ReadAheadState {
     /// The consumer reads from memory.
     #[default]
     Off,

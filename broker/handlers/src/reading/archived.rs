@@ -8,20 +8,20 @@ use quire_base::tasks::blocking;
 use quire_protocol::aborted::AbortedTransactions;
 use quire_protocol::transaction::IsolationLevel;
 use quire_protocol::{LeaderEpoch, Offset, Timestamp};
+use quire_services::archive::reader::ArchivedLog;
 use quire_shard::PartitionHandle;
 use quire_shard::error::Result;
 use quire_storage::epochs::EpochCache;
 
 use super::frames::{StoredFrame, split_frames};
 use super::visible::{CountBack, SKIPPED_BYTES_MAX, first_at_time, is_visible};
-use crate::archive::reader::ArchivedLog;
-use crate::handlers::caller::Caller;
+use crate::caller::Caller;
 
 /// A block counts at least this much against a lookup's limit, because each takes a round trip (bytes).
 const BLOCK_COST_MIN: usize = 256 * 1024;
 
 /// Returns the offsets of a partition that are only in the archive, if there are any.
-pub(crate) fn open(caller: &Caller, partition: &PartitionHandle) -> Option<ArchivedLog> {
+pub fn open(caller: &Caller, partition: &PartitionHandle) -> Option<ArchivedLog> {
     ArchivedLog::new(&caller.context.features.archive.reader, &caller.archive_blocks, partition)
 }
 

@@ -9,7 +9,7 @@ use super::frames::split_frames;
 
 /// Returns the bytes of a read without the flag, and with the same length. A frame whose batch no producer could have written is
 /// flagged as compacted instead. Consumers verify the chain of all others.
-pub(crate) fn without_copied_flags(slice: Slice, seed: FrameSeed) -> Vec<Bytes> {
+pub fn without_copied_flags(slice: Slice, seed: FrameSeed) -> Vec<Bytes> {
     if !slice.batches().any(|(frame, _)| frame.is_copied) {
         return slice.frames;
     }

@@ -21,17 +21,17 @@ use quire_protocol::{ErrorCode, Offset, frame, limits};
 use quire_storage::{LogReader, ReadError, Residency, Slice};
 use tokio::sync::{SemaphorePermit, watch};
 
-pub(crate) use self::ahead::ReadAheadState;
-pub(crate) use self::copied::without_copied_flags;
+pub use self::ahead::ReadAheadState;
+pub use self::copied::without_copied_flags;
 pub(super) use self::visible::{CountBack, VisibleLog};
 use quire_base::budget::Reservation;
 use quire_shard::error::{RequestError, Result};
 use quire_shard::{PartitionHandle, PartitionState, Watermarks, not_leader_error};
 
 use super::authorized::{AuthorizedPartition, ReadablePartition};
-pub(crate) use crate::archive::reader::ArchiveCursor;
+pub use quire_services::archive::reader::ArchiveCursor;
 
-pub(crate) enum ReadOutcome<'a> {
+pub enum ReadOutcome<'a> {
     Local(Read<'a>),
     Archived(Read<'a>),
     /// The frames are being downloaded. The read can be repeated when the future completes.
@@ -40,43 +40,43 @@ pub(crate) enum ReadOutcome<'a> {
     NoMemory,
 }
 
-pub(crate) struct Read<'a> {
-    pub(crate) slice: Slice,
+pub struct Read<'a> {
+    pub slice: Slice,
     /// The aborted transactions that have a frame in the slice. Empty if the consumer reads uncommitted records.
-    pub(crate) aborted: AbortedTransactions,
+    pub aborted: AbortedTransactions,
     /// The memory reserved for a read from the disk or the archive, held until the frames are sent.
-    pub(crate) memory: Option<ColdRead<'a>>,
+    pub memory: Option<ColdRead<'a>>,
 }
 
 /// The resources of a disk read: the connection's permit, then the broker's memory, acquired in this order. Reads from the
 /// archive need no permit.
-pub(crate) struct ColdRead<'a> {
+pub struct ColdRead<'a> {
     _permit: Option<SemaphorePermit<'a>>,
     memory: Vec<Reservation>,
 }
 
 impl ColdRead<'_> {
     /// Adds the memory of a later read from the archive.
-    pub(crate) fn add(&mut self, later: Option<Self>) {
+    pub fn add(&mut self, later: Option<Self>) {
         self.memory.extend(later.into_iter().flat_map(|later| later.memory));
     }
 }
 
 /// Reads frames of one partition for one consumer.
-pub(crate) struct FrameReader<'a> {
-    pub(crate) partition: ReadablePartition<'a>,
+pub struct FrameReader<'a> {
+    pub partition: ReadablePartition<'a>,
     pub(super) isolation: IsolationLevel,
     /// The read-ahead state, which the Kafka listener keeps between Fetch requests.
-    pub(crate) ahead: ReadAheadState,
+    pub ahead: ReadAheadState,
     /// Likewise for the archive.
-    pub(crate) cursor: ArchiveCursor,
+    pub cursor: ArchiveCursor,
     /// Whether the caller holds a [`ColdRead`]. Waiting for another could then deadlock.
-    pub(crate) is_holding_memory: bool,
+    pub is_holding_memory: bool,
     topic_bytes: Counter,
 }
 
 impl<'a> FrameReader<'a> {
-    pub(crate) fn new(partition: ReadablePartition<'a>, isolation: IsolationLevel) -> FrameReader<'a> {
+    pub fn new(partition: ReadablePartition<'a>, isolation: IsolationLevel) -> FrameReader<'a> {
         let topic_bytes = partition.caller.context.metrics.topic_consume_bytes.for_key(&partition.id().topic);
         FrameReader {
             topic_bytes,
@@ -89,7 +89,7 @@ impl<'a> FrameReader<'a> {
     }
 
     /// Reads frames from `next` to the readable end: up to `bytes_max`, or a single longer frame.
-    pub(crate) async fn read(&mut self, next: Offset, bytes_max: usize) -> Result<ReadOutcome<'a>> {
+    pub async fn read(&mut self, next: Offset, bytes_max: usize) -> Result<ReadOutcome<'a>> {
         let bytes_max = bytes_max.min(limits::READ_BYTES_MAX);
         let end = self.partition.readable_end(self.isolation);
         let outcome = loop {
@@ -215,41 +215,41 @@ impl<'a> FrameReader<'a> {
 }
 
 impl<P> AuthorizedPartition<'_, P> {
-    pub(crate) fn readable_end(&self, isolation: IsolationLevel) -> Offset {
+    pub fn readable_end(&self, isolation: IsolationLevel) -> Offset {
         readable_end(&self.handle, isolation)
     }
 
     /// Returns the log start offset and the offset up to which consumers may read.
-    pub(crate) fn readable_range(&self, isolation: IsolationLevel) -> (Offset, Offset) {
+    pub fn readable_range(&self, isolation: IsolationLevel) -> (Offset, Offset) {
         // Read in this order: both only grow, so the range is never inverted.
         let log_start = self.log_start();
         (log_start, self.readable_end(isolation).max(log_start))
     }
 
-    pub(crate) fn log_end(&self) -> Offset {
+    pub fn log_end(&self) -> Offset {
         self.handle.reader().end_offset()
     }
 
     /// Fails if the offset is not in the log, and damage may have removed it. Its consumer must neither wait nor reset its position.
-    pub(crate) fn check_not_lost(&self, offset: Offset) -> Result<()> {
+    pub fn check_not_lost(&self, offset: Offset) -> Result<()> {
         if offset < self.log_end() { Ok(()) } else { self.handle.check_end_intact() }
     }
 
-    pub(crate) fn is_leader(&self) -> bool {
+    pub fn is_leader(&self) -> bool {
         self.handle.role().is_leading
     }
 
-    pub(crate) fn is_closed(&self) -> bool {
+    pub fn is_closed(&self) -> bool {
         *self.handle.state() == PartitionState::Closed
     }
 
-    pub(crate) fn changes(&self) -> watch::Receiver<Watermarks> {
+    pub fn changes(&self) -> watch::Receiver<Watermarks> {
         self.handle.changes()
     }
 
     /// Fails if consumers must use another broker. A follower whose heartbeats do not reach the controller may have left the ISR
     /// unawares, and its consumers would wait for records that others have long read.
-    pub(crate) fn check_readable(&self) -> Result<()> {
+    pub fn check_readable(&self) -> Result<()> {
         let role = self.handle.role();
         if role.is_leading || (role.is_readable && *self.caller.context.is_alive.borrow()) {
             return Ok(());

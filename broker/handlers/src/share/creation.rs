@@ -8,13 +8,13 @@ use std::time::Duration;
 use quire_engine::controller::{ChangeGroupConfig, Feature, Image, Request};
 use quire_engine::group_config::{self, Overrides, keys};
 use quire_protocol::{ErrorCode, command, dead_letter, sentence};
+use quire_services::audit::Protocol;
 use quire_shard::error::{RequestError, Result};
 use tokio::time::timeout;
 
 use super::letter_topic;
-use crate::audit::Protocol;
-use crate::handlers::caller::Caller;
-use crate::handlers::topics;
+use crate::caller::Caller;
+use crate::topics;
 
 /// A member must be able to join without a controller.
 const OPTIONAL_CHANGE_TIME_MAX: Duration = Duration::from_secs(1);

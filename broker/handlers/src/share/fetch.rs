@@ -12,16 +12,16 @@ use futures_util::future::select_all;
 use quire_engine::share::{Acquired, BatchKind, LogBatch, RecordLimit};
 use quire_protocol::transaction::IsolationLevel;
 use quire_protocol::{ErrorCode, LeaderEpoch, Offset, TopicPartition, frame, limits};
+use quire_services::share::{Acquisition, Attachment, NextRead};
 use quire_shard::error::{RequestError, Result};
 use tokio::time::Instant;
 
 use super::last_delivery::Admission;
 use super::session::{ShareError, ShareSession, authorize_topic, check_group};
-use crate::handlers::authorized::{AuthorizedTopic, ToConsume};
-use crate::handlers::caller::Caller;
-use crate::handlers::reading::frames::split_frames;
-use crate::handlers::reading::{ColdRead, FrameReader, Read, ReadOutcome};
-use crate::share::{Acquisition, Attachment, NextRead};
+use crate::authorized::{AuthorizedTopic, ToConsume};
+use crate::caller::Caller;
+use crate::reading::frames::split_frames;
+use crate::reading::{ColdRead, FrameReader, Read, ReadOutcome};
 
 /// The most reads of a partition in one turn, so that a long aborted transaction does not keep a fetch beyond its time.
 const READS_PER_TURN: usize = 32;
@@ -33,35 +33,35 @@ const ACKNOWLEDGEMENT_PAUSE: Duration = Duration::from_millis(20);
 const ACQUIRING_AGE_MAX: Duration = limits::SHARE_RECHECK_AFTER.saturating_add(Duration::from_millis(500));
 
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct FetchLimits {
-    pub(crate) records_max: usize,
+pub struct FetchLimits {
+    pub records_max: usize,
     /// Only the response's first batch may exceed it.
-    pub(crate) bytes_max: usize,
+    pub bytes_max: usize,
     /// Whether `records_max` also holds within a batch.
-    pub(crate) is_exact: bool,
+    pub is_exact: bool,
     /// When the request began to wait, also for a quota.
-    pub(crate) started_at: Instant,
+    pub started_at: Instant,
 }
 
 #[derive(Default)]
-pub(crate) struct Fetched<'a> {
+pub struct Fetched<'a> {
     /// The partitions that have records or an error, in order.
-    pub(crate) partitions: Vec<FetchedPartition>,
+    pub partitions: Vec<FetchedPartition>,
     /// The length of all batches.
-    pub(crate) bytes: usize,
+    pub bytes: usize,
     /// It must be held until the batches are sent.
-    pub(crate) memory: Option<ColdRead<'a>>,
+    pub memory: Option<ColdRead<'a>>,
     /// Whether a partition withheld records until the member acknowledges.
-    pub(crate) awaits_acknowledgement: bool,
+    pub awaits_acknowledgement: bool,
 }
 
-pub(crate) struct FetchedPartition {
-    pub(crate) id: TopicPartition,
-    pub(crate) error: Option<ShareError>,
-    pub(crate) batches: Vec<Bytes>,
-    pub(crate) acquired: Vec<Acquired>,
+pub struct FetchedPartition {
+    pub id: TopicPartition,
+    pub error: Option<ShareError>,
+    pub batches: Vec<Bytes>,
+    pub acquired: Vec<Acquired>,
     /// The epoch in which the records were locked.
-    pub(crate) leader_epoch: LeaderEpoch,
+    pub leader_epoch: LeaderEpoch,
 }
 
 /// Where a fetch may acquire records although other fetches wait.
@@ -105,7 +105,7 @@ enum Step {
 impl ShareSession {
     /// Returns with the first records, with an error that the client must act on, or when `until` completes. If it is dropped, the
     /// records that it has acquired stay locked.
-    pub(crate) async fn fetch<'a>(
+    pub async fn fetch<'a>(
         &mut self,
         caller: &'a Caller,
         mut limits: FetchLimits,
@@ -261,7 +261,7 @@ impl ShareSession {
 }
 
 impl FetchedPartition {
-    pub(crate) fn empty(id: TopicPartition) -> FetchedPartition {
+    pub fn empty(id: TopicPartition) -> FetchedPartition {
         FetchedPartition {
             id,
             error: None,

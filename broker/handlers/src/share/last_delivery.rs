@@ -3,9 +3,9 @@
 //! The session holds no other record meanwhile. A [claim](quire_engine::share::LastDeliveries) excludes other brokers' last deliveries.
 
 use quire_protocol::TopicPartition;
+use quire_services::share::Attachment;
 
 use super::session::ShareSession;
-use crate::share::Attachment;
 
 /// The records that a session may acquire in its next response.
 #[derive(Clone, Copy, PartialEq)]

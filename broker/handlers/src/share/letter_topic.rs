@@ -11,9 +11,9 @@ use quire_protocol::topic_config::archive::is_on;
 use quire_protocol::{ErrorCode, Offset, command, retry, sentence};
 use quire_shard::error::{RequestError, Result};
 
-use crate::handlers::access::{self, Operation, Resource};
-use crate::handlers::caller::Caller;
-use crate::handlers::group_lag::look_up_backlogs;
+use crate::access::{self, Operation, Resource};
+use crate::caller::Caller;
+use crate::group_lag::look_up_backlogs;
 
 /// Returns `dlq.GROUP`, with a number if that topic has another purpose.
 pub(super) async fn choose(caller: &Caller, image: &Image, group: &str) -> Result<String> {
@@ -81,7 +81,7 @@ fn is_set_up_for(caller: &Caller, image: &Image, topic: &Topic) -> bool {
 }
 
 /// Whether a Kafka client has created the topic by its name alone, as a subscription does, and the topic has never had a record.
-pub(in crate::handlers) async fn awaits_letters(caller: &Caller, topic: &Topic) -> Result<bool> {
+pub(crate) async fn awaits_letters(caller: &Caller, topic: &Topic) -> Result<bool> {
     if !topic.notes.is_auto_created || topic.has_own_value(TOPIC_SETTING) || topic.retry_group().is_some() {
         return Ok(false);
     }

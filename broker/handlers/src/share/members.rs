@@ -10,21 +10,21 @@ use quire_protocol::{CollectBTree, ErrorCode, limits};
 use quire_shard::error::{RequestError, Result};
 
 use super::{creation, starts};
-use crate::handlers::access::{self, Operation, Resource};
-use crate::handlers::caller::Caller;
-use crate::handlers::consumer_group::{self, HeartbeatError};
-use crate::handlers::groups::{AuthorizedGroup, GroupAction};
+use crate::access::{self, Operation, Resource};
+use crate::caller::Caller;
+use crate::consumer_group::{self, HeartbeatError};
+use crate::groups::{AuthorizedGroup, GroupAction};
 
 /// The parts of a native heartbeat that concern the group's settings.
 #[derive(Debug, Default)]
-pub(crate) struct MemberSettings {
+pub struct MemberSettings {
     /// The settings that the group must have.
-    pub(crate) stated: Overrides,
-    pub(crate) reads_retries: bool,
+    pub stated: Overrides,
+    pub reads_retries: bool,
 }
 
 /// Returns a member's heartbeat with the group's timeouts, and without the fields that a request may add.
-pub(crate) fn new_heartbeat(caller: &Caller, group: &str, member: &str, epoch: Generation) -> Heartbeat {
+pub fn new_heartbeat(caller: &Caller, group: &str, member: &str, epoch: Generation) -> Heartbeat {
     let timing = caller.image().group_config(group).share_timing;
     Heartbeat {
         group: group.into(),
@@ -40,7 +40,7 @@ pub(crate) fn new_heartbeat(caller: &Caller, group: &str, member: &str, epoch: G
 }
 
 /// Returns the session timeout of a native member that asks for `wanted`. A value that was set for the group takes precedence.
-pub(crate) fn session_timeout(caller: &Caller, group: &str, wanted: Duration) -> Duration {
+pub fn session_timeout(caller: &Caller, group: &str, wanted: Duration) -> Duration {
     let image = caller.image();
     match image.group_overrides(group).contains_key(keys::SHARE_SESSION) {
         true => image.group_config(group).share_timing.session,
@@ -49,7 +49,7 @@ pub(crate) fn session_timeout(caller: &Caller, group: &str, wanted: Duration) ->
 }
 
 /// Handles a heartbeat. Returns `None` if the member left.
-pub(crate) async fn heartbeat(
+pub async fn heartbeat(
     caller: &Caller,
     heartbeat: Heartbeat,
     settings: MemberSettings,
@@ -98,7 +98,7 @@ async fn subscribe(
 }
 
 /// As [`heartbeat`], for a native member.
-pub(crate) async fn native_heartbeat(
+pub async fn native_heartbeat(
     caller: &Caller,
     heartbeat: Heartbeat,
     settings: MemberSettings,

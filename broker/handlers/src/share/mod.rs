@@ -5,12 +5,12 @@ mod fetch;
 mod last_delivery;
 pub(super) mod letter_topic;
 mod members;
-pub(crate) mod offsets;
-pub(crate) mod refused_copies;
+pub mod offsets;
+pub mod refused_copies;
 mod session;
 mod starts;
 pub(super) mod unchecked_copies;
 
-pub(crate) use fetch::{FetchLimits, Fetched, FetchedPartition};
-pub(crate) use members::{MemberSettings, heartbeat, native_heartbeat, new_heartbeat, session_timeout};
-pub(crate) use session::{PendingCommit, ShareError, ShareSession, check_group, open_session};
+pub use fetch::{FetchLimits, Fetched, FetchedPartition};
+pub use members::{MemberSettings, heartbeat, native_heartbeat, new_heartbeat, session_timeout};
+pub use session::{PendingCommit, ShareError, ShareSession, check_group, open_session};

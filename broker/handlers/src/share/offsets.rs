@@ -9,11 +9,11 @@ use quire_protocol::rpc::peer::ShareStatus;
 use quire_protocol::{CollectBTree, LeaderEpoch, Offset, TopicPartition, limits};
 use tokio::time::timeout;
 
-use crate::handlers::caller::Caller;
-use crate::handlers::group_lag;
+use crate::caller::Caller;
+use crate::group_lag;
 
 /// Counts the unfinished offsets of states that the caller may describe. Omits partitions whose leaders do not respond.
-pub(crate) async fn measure_lags(
+pub async fn measure_lags(
     caller: &Caller,
     states: &BTreeMap<TopicPartition, ShareRecord>,
 ) -> BTreeMap<TopicPartition, u64> {
@@ -26,7 +26,7 @@ pub(crate) async fn measure_lags(
 
 /// Counts the finished records after each start offset that the logs still have. Omits the partitions without finished records, and all
 /// partitions if a leader is slow.
-pub(crate) async fn count_retained_finished(
+pub async fn count_retained_finished(
     caller: &Caller,
     group: &GroupDescription,
 ) -> BTreeMap<TopicPartition, u64> {
@@ -41,10 +41,7 @@ pub(crate) async fn count_retained_finished(
 }
 
 /// Asks the leaders for the locks of a group that the caller may describe.
-pub(crate) async fn fetch_locks(
-    caller: &Caller,
-    group: &GroupDescription,
-) -> BTreeMap<TopicPartition, ShareStatus> {
+pub async fn fetch_locks(caller: &Caller, group: &GroupDescription) -> BTreeMap<TopicPartition, ShareStatus> {
     // Without members and stored runs no record is in flight, so idle groups cost no request.
     let active = group.shares.iter().filter(|(_, it)| !group.members.is_empty() || !it.state.runs.is_empty());
     let partitions = active.map(|(id, _)| *id).collect();
@@ -53,7 +50,7 @@ pub(crate) async fn fetch_locks(
 
 /// Returns the leader epochs that new start offsets refer to, so that a leader detects offsets that an unclean election has reused.
 /// A mirror has none, because its start offset can refer to records that a later epoch copies.
-pub(crate) fn current_epochs(
+pub fn current_epochs(
     caller: &Caller,
     starts: &[(TopicPartition, Offset)],
 ) -> BTreeMap<TopicPartition, LeaderEpoch> {

@@ -6,20 +6,17 @@ use std::sync::Arc;
 
 use quire_engine::controller::Image;
 use quire_engine::group_config::keys;
+use quire_node::findings::Finding;
+use quire_node::health_checks::Check;
 use quire_protocol::{TopicId, command, sentence};
 
-use crate::findings::Finding;
-use crate::handlers::context::Context;
-use crate::health_checks::Check;
+use crate::context::Context;
 
 /// The most groups that one broker names.
 const GROUPS_MAX: usize = 20;
 
 /// Names the visible groups that this broker coordinates, each with one visible topic.
-pub(crate) async fn findings(
-    context: &Context,
-    is_visible: impl Fn(&str, Option<&str>) -> bool,
-) -> Vec<Finding> {
+pub async fn findings(context: &Context, is_visible: impl Fn(&str, Option<&str>) -> bool) -> Vec<Finding> {
     let image = context.metadata.image();
     let coordinators = &context.features.coordinators;
     let mut copying = Vec::new();

@@ -11,24 +11,24 @@ use quire_engine::share::{AcknowledgeError, Acknowledgement, Claim, EarlierLock,
 use quire_host::clock::Clock;
 use quire_protocol::transaction::IsolationLevel;
 use quire_protocol::{ErrorCode, Timestamp, TopicId, TopicPartition, group_name, limits};
+use quire_services::audit::Protocol;
+use quire_services::share::{Attachment, GroupAccount, Holder, InitialOffset, is_temporary};
 use quire_shard::error::{RequestError, Result};
 use tokio::sync::oneshot;
 
-use crate::audit::Protocol;
-use crate::handlers::access::{self, GroupAction, Operation};
-use crate::handlers::authorized::{AuthorizedTopic, ReadablePartition, ToConsume, TopicDenial, TopicRef};
-use crate::handlers::caller::Caller;
-use crate::handlers::leadership;
-use crate::handlers::offsets::find_by_timestamp;
-use crate::handlers::reading::ReadAheadState;
-use crate::share::{Attachment, GroupAccount, Holder, InitialOffset, is_temporary};
+use crate::access::{self, GroupAction, Operation};
+use crate::authorized::{AuthorizedTopic, ReadablePartition, ToConsume, TopicDenial, TopicRef};
+use crate::caller::Caller;
+use crate::leadership;
+use crate::offsets::find_by_timestamp;
+use crate::reading::ReadAheadState;
 
 /// The estimated memory of a session, and of each of its partitions (bytes).
 const SESSION_BYTES: usize = 2048;
 const PARTITION_BYTES: usize = 384;
 
 /// Dropping it releases the member's records.
-pub(crate) struct ShareSession {
+pub struct ShareSession {
     account: Arc<GroupAccount>,
     holder: ShareMember<Holder>,
     pub(super) partitions: BTreeMap<TopicPartition, SessionPartition>,
@@ -49,7 +49,7 @@ pub(super) struct SessionPartition {
 
 /// Why a fetch or an acknowledgement failed for one partition.
 #[derive(Debug, Clone)]
-pub(crate) enum ShareError {
+pub enum ShareError {
     Topic(TopicDenial),
     /// This broker cannot serve the partition.
     Partition(RequestError),
@@ -61,15 +61,15 @@ pub(crate) enum ShareError {
 }
 
 /// Acknowledgements that are applied. Their commit proceeds whether or not it is awaited.
-pub(crate) struct PendingCommit(oneshot::Receiver<Result<()>>);
+pub struct PendingCommit(oneshot::Receiver<Result<()>>);
 
 /// Fails unless the caller may be a member of the group.
-pub(crate) fn check_group(caller: &Caller, group: &str) -> Result<()> {
+pub fn check_group(caller: &Caller, group: &str) -> Result<()> {
     access::check_group(caller, GroupAction::Join, group)
 }
 
 /// As in Kafka, a leader does not check that the member has joined.
-pub(crate) fn open_session(caller: &Caller, group: &str, member: &str) -> Result<ShareSession> {
+pub fn open_session(caller: &Caller, group: &str, member: &str) -> Result<ShareSession> {
     check_group(caller, group)?;
     group_name::check_len(group).map_err(|error| RequestError::invalid(error.to_string()))?;
     let bytes_max = limits::GROUP_MEMBER_ID_BYTES_MAX;
@@ -90,26 +90,26 @@ pub(crate) fn open_session(caller: &Caller, group: &str, member: &str) -> Result
 }
 
 impl ShareSession {
-    pub(crate) fn group(&self) -> &str {
+    pub fn group(&self) -> &str {
         &self.account.group
     }
 
     /// Takes memory from the budget that the user's sessions of this group share.
-    pub(crate) fn reserve(&self, bytes: usize) -> Result<Reservation> {
+    pub fn reserve(&self, bytes: usize) -> Result<Reservation> {
         self.account.reserve(bytes)
     }
 
-    pub(crate) fn lock_duration(&self, caller: &Caller) -> Duration {
+    pub fn lock_duration(&self, caller: &Caller) -> Duration {
         caller.image().group_config(self.group()).share.lock_duration
     }
 
     /// Returns the partitions that it fetches, in order.
-    pub(crate) fn partitions(&self) -> impl Iterator<Item = TopicPartition> {
+    pub fn partitions(&self) -> impl Iterator<Item = TopicPartition> {
         self.partitions.iter().filter(|(_, partition)| partition.is_fetched).map(|(id, _)| *id)
     }
 
     /// Returns the partitions that it fetches and that may have another leader, because this broker is cut off from the cluster.
-    pub(crate) fn cut_off_partitions(&self, caller: &Caller) -> Vec<TopicPartition> {
+    pub fn cut_off_partitions(&self, caller: &Caller) -> Vec<TopicPartition> {
         match caller.context.cluster.isolation() {
             Some(_) => self.partitions().filter(|id| leadership::is_cut_off(caller, *id)).collect(),
             None => Vec::new(),
@@ -117,7 +117,7 @@ impl ShareSession {
     }
 
     /// Adds a partition to later fetches. Fails only for lack of memory: each fetch reports the other errors.
-    pub(crate) fn attach(&mut self, id: TopicPartition) -> Result<()> {
+    pub fn attach(&mut self, id: TopicPartition) -> Result<()> {
         let partition = self.add_partition(id)?;
         if !std::mem::replace(&mut partition.is_fetched, true)
             && let Some(attachment) = &partition.attachment
@@ -128,19 +128,19 @@ impl ShareSession {
     }
 
     /// Removes a partition from later fetches. The member keeps its records, and can acknowledge them.
-    pub(crate) fn detach(&mut self, id: TopicPartition) {
+    pub fn detach(&mut self, id: TopicPartition) {
         if let Some(partition) = self.partitions.get_mut(&id) {
             partition.is_fetched = false;
         }
     }
 
-    pub(crate) fn detach_all(&mut self) {
+    pub fn detach_all(&mut self) {
         self.partitions.values_mut().for_each(|partition| partition.is_fetched = false);
     }
 
     /// Starts to load the partitions that the session fetches, so that they get their start offsets even if the member is too busy to
     /// fetch. A fetch reports the errors.
-    pub(crate) fn open_partitions(&mut self, caller: &Caller) {
+    pub fn open_partitions(&mut self, caller: &Caller) {
         for id in Vec::from_iter(self.partitions()) {
             if self.attachment(id).is_none()
                 && let Ok(topic) = authorize_topic(caller, id.topic)
@@ -152,13 +152,13 @@ impl ShareSession {
     }
 
     /// Counts the unfinished records of the partitions that it fetches.
-    pub(crate) fn lag(&self) -> u64 {
+    pub fn lag(&self) -> u64 {
         self.partitions().filter_map(|id| self.attachment(id)).map(|attachment| attachment.share.lag()).sum()
     }
 
     /// Gives the member its locks back, as far as the records were not delivered again. Fails with a
     /// temporary error until the partition is loaded.
-    pub(crate) fn reclaim(
+    pub fn reclaim(
         &mut self,
         caller: &Caller,
         id: TopicPartition,
@@ -170,7 +170,7 @@ impl ShareSession {
     }
 
     /// Applies all of a partition's acknowledgements, or none.
-    pub(crate) fn acknowledge(
+    pub fn acknowledge(
         &mut self,
         caller: &Caller,
         id: TopicPartition,
@@ -235,14 +235,14 @@ impl ShareSession {
 
 impl PendingCommit {
     /// After an error, the acknowledgements may or may not be stored.
-    pub(crate) async fn wait(self) -> Result<(), ShareError> {
+    pub async fn wait(self) -> Result<(), ShareError> {
         self.0.await.unwrap_or_else(|_| Err(RequestError::shutting_down())).map_err(ShareError::State)
     }
 }
 
 impl ShareError {
     /// Whether an acknowledgement can succeed later, at this broker or at the partition's next leader.
-    pub(crate) fn can_repeat(&self) -> bool {
+    pub fn can_repeat(&self) -> bool {
         match self {
             ShareError::Partition(error) | ShareError::State(error) => {
                 is_temporary(error) || error.code == ErrorCode::FencedLeaderEpoch
@@ -252,7 +252,7 @@ impl ShareError {
     }
 
     /// Returns the error of this partition with a native error code.
-    pub(crate) fn into_request_error(self, caller: &Caller, id: TopicPartition) -> RequestError {
+    pub fn into_request_error(self, caller: &Caller, id: TopicPartition) -> RequestError {
         match self {
             // The check's message names the missing permission.
             ShareError::Topic(denial) => match (access::check_partition(caller, Operation::Read, id), denial)

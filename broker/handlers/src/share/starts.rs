@@ -8,10 +8,10 @@ use quire_engine::group::{CoordinatorError, Request, ShareRequest};
 use quire_protocol::{Offset, TopicPartition};
 
 use super::offsets::current_epochs;
-use crate::handlers::access::{self, Operation, Resource};
-use crate::handlers::caller::Caller;
-use crate::handlers::group_lag::look_up_backlogs;
-use crate::handlers::groups::AuthorizedGroup;
+use crate::access::{self, Operation, Resource};
+use crate::caller::Caller;
+use crate::group_lag::look_up_backlogs;
+use crate::groups::AuthorizedGroup;
 
 /// Starts the partitions of `topics` at their ends, except those that are `started`.
 pub(super) async fn start_at_ends(

@@ -6,20 +6,17 @@
 use quire_engine::controller::Image;
 use quire_engine::controller::image::acls::AclFilter;
 use quire_engine::group_config::keys;
+use quire_node::findings::Finding;
+use quire_node::health_checks::Check;
 use quire_protocol::{CollectBTree, sentence};
 
-use crate::findings::Finding;
-use crate::handlers::access::{self, Operation, Requester, Resource};
-use crate::health_checks::Check;
+use crate::access::{self, Operation, Requester, Resource};
 
 /// The most groups that the status names.
 const GROUPS_MAX: usize = 20;
 
 /// Names the visible groups whose dead-letter topic has a reader that may not read all topics.
-pub(in crate::handlers) fn findings(
-    image: &Image,
-    is_visible: impl Fn(&str, Option<&str>) -> bool,
-) -> Vec<Finding> {
+pub fn findings(image: &Image, is_visible: impl Fn(&str, Option<&str>) -> bool) -> Vec<Finding> {
     let unchecked = image.configured_groups().filter_map(|(group, _)| {
         let config = image.group_config(group).share;
         let topic = config.dead_letter_topic?;

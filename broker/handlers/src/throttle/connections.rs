@@ -19,7 +19,7 @@ type ClientKey = (Arc<str>, Arc<str>);
 pub(crate) struct ConnectionCounts(Mutex<Counts>);
 
 /// Counts one connection until it is dropped.
-pub(crate) struct ConnectionPermit {
+pub struct ConnectionPermit {
     counts: Arc<ConnectionCounts>,
     client: ClientKey,
 }

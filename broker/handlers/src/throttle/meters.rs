@@ -21,7 +21,7 @@ const IDLE_TIME_MAX: Duration = Duration::from_secs(300);
 /// Starts the client id of a shared meter. The limit follows, because ids with different limits cannot share a bucket.
 const OVERFLOW_PREFIX: &str = "(other ids) ";
 
-pub(crate) struct Meters {
+pub struct Meters {
     origin: Instant,
     by_key: Mutex<BTreeMap<MeterKey, Arc<Meter>>>,
 }
@@ -45,7 +45,7 @@ impl Default for Meters {
 
 impl Meters {
     /// Removes the meters that have no clients and no debt: the idle ones, or all of them once half of the limit is reached.
-    pub(crate) fn evict_unused(&self) {
+    pub fn evict_unused(&self) {
         let (now, mut meters) = (self.now(), self.lock());
         let idle_time_max =
             if meters.len() < limits::QUOTA_METERS_MAX / 2 { IDLE_TIME_MAX } else { Duration::ZERO };

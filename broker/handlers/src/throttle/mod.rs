@@ -14,6 +14,7 @@ use quire_engine::controller::image::quotas::{Quota, Quotas};
 use quire_engine::token_bucket::Ticket;
 use quire_protocol::quota::{QuotaEntity, QuotaKind};
 use quire_protocol::{ErrorCode, command, limits, sentence};
+use quire_services::audit::{Event, Kind, Outcome};
 use quire_shard::error::{RequestError, Result};
 use tokio::sync::watch;
 
@@ -22,9 +23,8 @@ use super::audit;
 use super::caller::Caller;
 use super::context::Context;
 use super::quotas;
-use crate::audit::{Event, Kind, Outcome};
 use connections::ConnectionCounts;
-pub(crate) use connections::ConnectionPermit;
+pub use connections::ConnectionPermit;
 use meters::{Meter, Meters};
 
 /// Stands for any name in a lookup. It matches only defaults, because the names of quotas are not empty.
@@ -32,34 +32,34 @@ const ANY_NAME: &str = "";
 
 /// This broker's use of the quotas on bytes and on connections.
 #[derive(Default)]
-pub(crate) struct QuotaUsage {
-    pub(crate) meters: Arc<Meters>,
+pub struct QuotaUsage {
+    pub meters: Arc<Meters>,
     connections: Arc<ConnectionCounts>,
 }
 
 /// The names that the clients of one meter have in common.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct MeterKey {
-    pub(crate) kind: QuotaKind,
-    pub(crate) user: Option<Arc<str>>,
-    pub(crate) client_id: Option<Arc<str>>,
+pub struct MeterKey {
+    pub kind: QuotaKind,
+    pub user: Option<Arc<str>>,
+    pub client_id: Option<Arc<str>>,
 }
 
 /// The state of one meter.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Usage {
-    pub(crate) key: MeterKey,
-    pub(crate) limit: u64,
+pub struct Usage {
+    pub key: MeterKey,
+    pub limit: u64,
     /// Recent bytes per second, or open connections.
-    pub(crate) used: u64,
-    pub(crate) throttled_time: Duration,
-    pub(crate) refused_connections: u64,
+    pub used: u64,
+    pub throttled_time: Duration,
+    pub refused_connections: u64,
     /// Whether clients had to wait in the last seconds, or the next connection would be refused.
-    pub(crate) is_throttled: bool,
+    pub is_throttled: bool,
 }
 
 /// One stream's or connection's use of a quota on bytes. Without such a quota, each call costs at most one atomic load.
-pub(crate) struct Throttle {
+pub struct Throttle {
     meters: Arc<Meters>,
     changes: watch::Receiver<Arc<Image>>,
     kind: QuotaKind,
@@ -97,7 +97,7 @@ impl MeterKey {
 }
 
 impl Throttle {
-    pub(crate) fn new(caller: &Caller, kind: QuotaKind, client_id: &str) -> Throttle {
+    pub fn new(caller: &Caller, kind: QuotaKind, client_id: &str) -> Throttle {
         let mut throttle = Throttle {
             meters: Arc::clone(&caller.context.features.quotas.meters),
             changes: caller.permission_changes(),
@@ -111,7 +111,7 @@ impl Throttle {
     }
 
     /// Switches to the quota of another client id.
-    pub(crate) fn set_client_id(&mut self, client_id: &str) {
+    pub fn set_client_id(&mut self, client_id: &str) {
         if self.client_id != client_id {
             client_id.clone_into(&mut self.client_id);
             self.resolve();
@@ -119,7 +119,7 @@ impl Throttle {
     }
 
     /// Applies changed quotas, and returns the limit in bytes per second.
-    pub(crate) fn limit(&mut self) -> Option<u64> {
+    pub fn limit(&mut self) -> Option<u64> {
         if self.changes.has_changed().unwrap_or(false) {
             self.resolve();
         }
@@ -127,7 +127,7 @@ impl Throttle {
     }
 
     /// Charges bytes to the quota that was last applied.
-    pub(crate) fn charge(&mut self, bytes: usize) {
+    pub fn charge(&mut self, bytes: usize) {
         if let Some(applied) = &mut self.applied
             && bytes > 0
         {
@@ -136,14 +136,14 @@ impl Throttle {
     }
 
     /// Returns the time until this throttle's last charge is repaid.
-    pub(crate) fn delay(&mut self) -> Duration {
+    pub fn delay(&mut self) -> Duration {
         self.limit();
         let delay = |applied: &AppliedQuota| applied.meter.delay(self.meters.now(), applied.ticket);
         self.applied.as_ref().map_or(Duration::ZERO, delay)
     }
 
     /// Waits until [`Throttle::delay`] is zero. Cancel-safe.
-    pub(crate) async fn wait(&mut self) {
+    pub async fn wait(&mut self) {
         loop {
             let delay = self.delay();
             if delay.is_zero() {
@@ -158,7 +158,7 @@ impl Throttle {
 
     /// Waits in line until the meter's debt is repaid, then charges `bytes`. Many streams thus overdraw a quota by one batch,
     /// and not by one each. A cancelled call loses its place and charges nothing.
-    pub(crate) async fn wait_for_turn(&mut self, bytes: usize) {
+    pub async fn wait_for_turn(&mut self, bytes: usize) {
         while let Some(meter) = self.applied.as_ref().map(|applied| Arc::clone(&applied.meter)) {
             let _turn = tokio::select! {
                 biased;
@@ -190,7 +190,7 @@ impl Throttle {
 }
 
 /// Counts a connection until the permit is dropped. Fails if it exceeds its quota, unless the caller may change quotas.
-pub(crate) fn admit_connection(caller: &Caller, client_id: &str) -> Result<ConnectionPermit> {
+pub fn admit_connection(caller: &Caller, client_id: &str) -> Result<ConnectionPermit> {
     let context = &caller.context;
     let image = caller.image();
     let is_exempt = || {
@@ -218,12 +218,12 @@ pub(crate) fn admit_connection(caller: &Caller, client_id: &str) -> Result<Conne
 }
 
 /// Returns this broker's meters to a caller that may list quotas.
-pub(crate) fn report(caller: &Caller) -> Result<Vec<Usage>> {
+pub fn report(caller: &Caller) -> Result<Vec<Usage>> {
     quotas::list(caller).map(|_| usage(&caller.context))
 }
 
 /// Returns the meters that are in use, the throttled ones first.
-pub(crate) fn usage(context: &Context) -> Vec<Usage> {
+pub fn usage(context: &Context) -> Vec<Usage> {
     let image = context.image();
     let mut all = context.features.quotas.meters.usage(image.quotas());
     all.extend(context.features.quotas.connections.usage(image.quotas()));
@@ -232,7 +232,7 @@ pub(crate) fn usage(context: &Context) -> Vec<Usage> {
 }
 
 /// Sanitizes a client id for display and for quotas: truncates it and replaces control characters.
-pub(crate) fn sanitize_client_id(bytes: &[u8]) -> String {
+pub fn sanitize_client_id(bytes: &[u8]) -> String {
     let text = String::from_utf8_lossy(&bytes[..bytes.len().min(limits::CLIENT_ID_BYTES_MAX)]);
     // Replacement characters are longer than the bytes that they replace.
     text[..text.floor_char_boundary(limits::CLIENT_ID_BYTES_MAX)].replace(char::is_control, "?")

@@ -10,6 +10,8 @@ use kafka_protocol::messages::{
 use quire_engine::controller::image::throttles::RATE_NAMES;
 use quire_engine::controller::{AlterTopic, ChangeGroupConfig, check_topic_name};
 use quire_engine::group_config::{describe, keys};
+use quire_handlers::broker_config::{self, AlterBrokerConfig};
+use quire_handlers::{group_config, topics};
 use quire_protocol::acl::Operation;
 use quire_protocol::dead_letter::{ORIGINS_SETTING, TOPIC_SETTING};
 use quire_protocol::topic_config::{DELETION_PROTECTION, kafka, values};
@@ -17,11 +19,9 @@ use quire_protocol::{BrokerId, CollectBTree};
 
 use super::entry::{self, BROKER, ConfigEntry, ConfigType, SOURCE_TOPIC, TOPIC};
 use super::{brokers, groups};
-use crate::handlers::broker_config::{self, AlterBrokerConfig};
-use crate::handlers::{group_config, topics};
-use crate::listeners::kafka::client::Client;
-use crate::listeners::kafka::concurrently::concurrently;
-use crate::listeners::kafka::errors::{self, Failure, reject_duplicates};
+use crate::client::Client;
+use crate::concurrently::concurrently;
+use crate::errors::{self, Failure, reject_duplicates};
 
 const SET: i8 = 0;
 const DELETE: i8 = 1;
@@ -36,10 +36,7 @@ struct AlterOptions {
 }
 
 /// Handles AlterConfigs, with one result for each resource.
-pub(in crate::listeners::kafka) async fn alter_configs(
-    client: &Client,
-    request: AlterConfigsRequest,
-) -> AlterConfigsResponse {
+pub(crate) async fn alter_configs(client: &Client, request: AlterConfigsRequest) -> AlterConfigsResponse {
     let mode = AlterOptions { replaces: true, validate_only: request.validate_only };
     let resources =
         reject_duplicates(request.resources, |one| (one.resource_type, one.resource_name.clone()));
@@ -62,7 +59,7 @@ pub(in crate::listeners::kafka) async fn alter_configs(
 }
 
 /// Handles IncrementalAlterConfigs, with one result for each resource.
-pub(in crate::listeners::kafka) async fn alter_incrementally(
+pub(crate) async fn alter_incrementally(
     client: &Client,
     request: IncrementalAlterConfigsRequest,
 ) -> IncrementalAlterConfigsResponse {

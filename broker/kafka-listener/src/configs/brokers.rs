@@ -2,6 +2,8 @@
 
 use quire_engine::controller::image::throttles::{FOLLOWER_RATE, LEADER_RATE, RATE_NAMES};
 use quire_engine::controller::{Image, TopicDefaults};
+use quire_handlers::broker_config::AlterBrokerConfig;
+use quire_node::config::Config;
 use quire_protocol::topic_config::values::Values;
 use quire_protocol::topic_config::{SETTINGS, TopicConfig, kafka};
 use quire_protocol::{BrokerId, CollectBTree, command, limits};
@@ -9,10 +11,8 @@ use quire_protocol::{BrokerId, CollectBTree, command, limits};
 use super::entry::{
     self, ConfigEntry, ConfigType, SOURCE_BROKER, SOURCE_CLUSTER, SOURCE_DEFAULT, SOURCE_FILE,
 };
-use crate::config::Config;
-use crate::handlers::broker_config::AlterBrokerConfig;
-use crate::listeners::kafka::client::Client;
-use crate::listeners::kafka::errors::{self, Failure};
+use crate::client::Client;
+use crate::errors::{self, Failure};
 
 /// An option of `quire.toml`: Kafka's name, our name, its type, and a getter for its value.
 type FileOption = (&'static str, &'static str, ConfigType, fn(&Config) -> String);

@@ -5,7 +5,7 @@ use quire_engine::controller::image::Topic;
 use quire_protocol::topic_config::values::Values;
 use quire_protocol::topic_config::{self, InKafka, Setting, Storage, TIMESTAMP_LIMITS, TopicConfig, kafka};
 
-use crate::listeners::kafka::errors::{self, Failure};
+use crate::errors::{self, Failure};
 
 /// Kafka's resource types.
 pub(super) const TOPIC: i8 = 2;
@@ -23,7 +23,7 @@ pub(super) const SOURCE_DEFAULT: i8 = 5;
 pub(super) const SOURCE_GROUP: i8 = 8;
 pub(super) const NO_EFFECT: &str = "Kept and shown; it has no effect.";
 
-pub(in crate::listeners::kafka) struct ConfigEntry {
+pub(crate) struct ConfigEntry {
     pub name: &'static str,
     pub value: String,
     pub source: i8,
@@ -47,7 +47,7 @@ impl ConfigEntry {
     /// An override that Kafka 4 would reject is reported as read-only, although it can be changed.
     /// MirrorMaker 2 copies all other overrides, and one rejection would cost the mirrored topic all its
     /// settings. Defaults are not marked, because kafka-python does not send read-only settings.
-    pub(in crate::listeners::kafka) fn is_read_only(&self) -> bool {
+    pub(crate) fn is_read_only(&self) -> bool {
         self.source != SOURCE_DEFAULT && !kafka::is_portable(self.name, &self.value)
     }
 
@@ -71,7 +71,7 @@ impl ConfigType {
 }
 
 /// Returns every setting of a topic, sorted by name.
-pub(in crate::listeners::kafka) fn topic_entries(topic: &Topic) -> Vec<ConfigEntry> {
+pub(crate) fn topic_entries(topic: &Topic) -> Vec<ConfigEntry> {
     let built_in = TopicDefaults::default().of_new_topic(topic.replicas);
     let mut entries = effective_entries(&TopicConfig::default(), SOURCE_DEFAULT, |_| false);
     for entry in &mut entries {

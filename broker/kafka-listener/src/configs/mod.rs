@@ -17,11 +17,11 @@ use kafka_protocol::messages::{
 };
 use quire_engine::controller::check_topic_name;
 use quire_engine::controller::image::acls::Resource;
+use quire_handlers::{describe, group_config};
 use quire_protocol::acl::Operation;
 
 use super::client::Client;
 use super::errors::{self, Failure};
-use crate::handlers::{describe, group_config};
 pub(super) use alter::{alter_configs, alter_incrementally};
 pub(super) use entry::topic_entries;
 use entry::{BROKER, ConfigEntry, GROUP, TOPIC};

@@ -15,7 +15,7 @@ use quire_protocol::ErrorCode;
 pub(super) use self::transactions::TransactionRequest;
 use quire_shard::error::RequestError;
 
-use crate::handlers::authorized::TopicDenial;
+use quire_handlers::authorized::TopicDenial;
 
 pub(super) const NONE: i16 = 0;
 pub(super) const UNKNOWN_SERVER_ERROR: i16 = -1;

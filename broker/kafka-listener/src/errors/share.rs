@@ -1,20 +1,20 @@
 //! The error codes of partitions in ShareFetch and ShareAcknowledge.
 
 use quire_engine::share::AcknowledgeError;
+use quire_handlers::share::ShareError;
 use quire_protocol::ErrorCode;
 
 use super::{
     COORDINATOR_NOT_AVAILABLE, Failure, INVALID_REQUEST, NOT_LEADER_OR_FOLLOWER, RequestKind,
     UNKNOWN_SERVER_ERROR, UNKNOWN_TOPIC_OR_PARTITION, denial_code, error_code,
 };
-use crate::handlers::share::ShareError;
 
 const INVALID_RECORD_STATE: i16 = 121;
 /// Java's share consumer throws IllegalStateException if a fetched partition has any other code.
 const FETCH_CODES: [i16; 8] = [-1, 2, 3, 6, 29, 56, 74, 100];
 
 impl Failure {
-    pub(in crate::listeners::kafka) fn of_acknowledgement(error: ShareError) -> Failure {
+    pub(crate) fn of_acknowledgement(error: ShareError) -> Failure {
         match error {
             ShareError::Topic(denial) => Failure::new(denial_code(denial), ""),
             ShareError::Partition(error) => {
@@ -45,7 +45,7 @@ impl Failure {
         }
     }
 
-    pub(in crate::listeners::kafka) fn of_share_fetch(error: ShareError) -> Failure {
+    pub(crate) fn of_share_fetch(error: ShareError) -> Failure {
         let failure = Failure::of_acknowledgement(error);
         match failure.error_code {
             code if FETCH_CODES.contains(&code) => failure,

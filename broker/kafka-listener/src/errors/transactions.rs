@@ -21,7 +21,7 @@ const TRANSACTION_ABORTABLE: i16 = 120;
 
 /// A request that can fail for a reason that concerns a transaction. The number is its version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::listeners::kafka) enum TransactionRequest {
+pub(crate) enum TransactionRequest {
     Produce(i16),
     TxnOffsetCommit(i16),
     FindCoordinator,
@@ -35,7 +35,7 @@ pub(in crate::listeners::kafka) enum TransactionRequest {
 
 impl TransactionRequest {
     /// Returns Kafka's code for any error of this request.
-    pub(in crate::listeners::kafka) fn error_code(self, error: &RequestError) -> i16 {
+    pub(crate) fn error_code(self, error: &RequestError) -> i16 {
         match error.transaction {
             Some(kind) => self.transaction_error_code(kind),
             None => self.general_error_code(error.code),

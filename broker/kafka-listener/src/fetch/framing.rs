@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 
 use bytes::{BufMut, BytesMut};
 use kafka_protocol::messages::fetch_request::FetchTopic;
+use quire_handlers::reading::ColdRead;
 
 use super::part::PartitionRead;
-use crate::handlers::reading::ColdRead;
-use crate::listeners::kafka::addresses::{Endpoint, NewLeader};
-use crate::listeners::kafka::api::{EncodedResponse, RequestHeader};
-use crate::listeners::kafka::errors;
-use crate::listeners::kafka::writer::{ResponseWriter, put_endpoints};
+use crate::addresses::{Endpoint, NewLeader};
+use crate::api::{EncodedResponse, RequestHeader};
+use crate::errors;
+use crate::writer::{ResponseWriter, put_endpoints};
 
 /// Clients of earlier versions treat KAFKA_STORAGE_ERROR as fatal.
 const STORAGE_ERROR_VERSION: i16 = 6;

@@ -21,12 +21,12 @@ use bytes::{BufMut, Bytes};
 use quire_engine::controller::Image;
 use quire_engine::group::description::{GroupDescription, MemberDescription};
 use quire_engine::group::records::{ClassicProtocol, CommittedOffset, GroupRecord, Phase, Protocol, Record};
+use quire_handlers::groups;
 use quire_protocol::batch::{BatchHeader, RecordView, Records, replace_records};
 use quire_protocol::{ErrorCode, Timestamp, TopicPartition, limits};
 use quire_shard::error::{RequestError, Result};
 
-use crate::handlers::groups;
-use crate::listeners::kafka::client::Client;
+use crate::client::Client;
 
 const OFFSET_KEY: i16 = 1;
 const GROUP_KEY: i16 = 2;

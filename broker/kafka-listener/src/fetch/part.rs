@@ -6,6 +6,9 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use kafka_protocol::messages::fetch_request::FetchPartition;
 use quire_base::tasks::blocking;
+use quire_handlers::authorized::{AuthorizedTopic, ReadablePartition, ToConsume};
+use quire_handlers::group_gaps::GapOutcome;
+use quire_handlers::reading::{ArchiveCursor, ColdRead, FrameReader, ReadAheadState, ReadOutcome};
 use quire_protocol::aborted::AbortedTransactions;
 use quire_protocol::batch::{BatchHeader, Compactable, narrow_bridge};
 use quire_protocol::frame::{self, FrameHeader};
@@ -15,13 +18,10 @@ use quire_shard::error::RequestError;
 
 use super::offsets_view::OffsetsView;
 use super::state::FetchState;
-use crate::handlers::authorized::{AuthorizedTopic, ReadablePartition, ToConsume};
-use crate::handlers::group_gaps::GapOutcome;
-use crate::handlers::reading::{ArchiveCursor, ColdRead, FrameReader, ReadAheadState, ReadOutcome};
-use crate::listeners::kafka::addresses::NewLeader;
-use crate::listeners::kafka::client::Client;
-use crate::listeners::kafka::errors::{self, RequestKind};
-use crate::listeners::kafka::partitions;
+use crate::addresses::NewLeader;
+use crate::client::Client;
+use crate::errors::{self, RequestKind};
+use crate::partitions;
 
 /// State shared by the partitions of one fetch.
 pub(super) struct FetchContext<'a, 'b> {

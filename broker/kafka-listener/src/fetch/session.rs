@@ -22,9 +22,9 @@ use quire_protocol::{TopicPartition, limits};
 use uuid::Uuid;
 
 use super::part::PartitionRead;
-use crate::listeners::kafka::client::Client;
-use crate::listeners::kafka::metadata::str_bytes;
-use crate::listeners::kafka::{errors, partitions};
+use crate::client::Client;
+use crate::metadata::str_bytes;
+use crate::{errors, partitions};
 
 const FETCH_SESSION_ID_NOT_FOUND: i16 = 70;
 const INVALID_FETCH_SESSION_EPOCH: i16 = 71;
@@ -38,7 +38,7 @@ const INITIAL_EPOCH: i32 = 0;
 const PARTITION_BYTES: usize = 384;
 
 /// The session of one connection, if it has one.
-pub(in crate::listeners::kafka) struct SessionSlot {
+pub(crate) struct SessionSlot {
     account: Account,
     session: Option<Session>,
 }
@@ -126,7 +126,7 @@ impl PartialEq for ReadConditions {
 }
 
 impl SessionSlot {
-    pub(in crate::listeners::kafka) fn new(account: Account) -> SessionSlot {
+    pub(crate) fn new(account: Account) -> SessionSlot {
         SessionSlot { account, session: None }
     }
 

@@ -8,22 +8,21 @@ use std::collections::{HashMap, HashSet};
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
+use quire_handlers::authorized::ReadablePartition;
+use quire_handlers::caller::Caller;
+use quire_handlers::group_gaps::GapReporter;
+use quire_handlers::reading::{ArchiveCursor, ReadAheadState};
+use quire_handlers::throttle::Throttle;
 use quire_protocol::TopicPartition;
 use quire_protocol::quota::QuotaKind;
 use tokio::task::coop::unconstrained;
-
-use crate::handlers::authorized::ReadablePartition;
-use crate::handlers::caller::Caller;
-use crate::handlers::group_gaps::GapReporter;
-use crate::handlers::reading::{ArchiveCursor, ReadAheadState};
-use crate::handlers::throttle::Throttle;
 
 /// State is kept for twice the partitions of a fetch plus this many, because clients omit partitions whose
 /// records they still buffer.
 const SPARE_PARTITIONS: usize = 64;
 
 #[derive(Default)]
-pub(in crate::listeners::kafka) struct FetchState {
+pub(crate) struct FetchState {
     watched: HashSet<TopicPartition>,
     /// One future for each watched partition; it completes at the partition's next change.
     changes: FuturesUnordered<BoxFuture<'static, TopicPartition>>,
@@ -32,16 +31,12 @@ pub(in crate::listeners::kafka) struct FetchState {
     /// Only for the partitions in which the client has read in a gap.
     pub(super) gaps: HashMap<TopicPartition, GapReporter>,
     /// `None` before the first fetch, and during a fetch.
-    pub(in crate::listeners::kafka) throttle: Option<Throttle>,
+    pub(crate) throttle: Option<Throttle>,
 }
 
 impl FetchState {
     /// Takes the quota on fetched bytes for one request, which puts it back.
-    pub(in crate::listeners::kafka) fn take_throttle(
-        &mut self,
-        caller: &Caller,
-        client_id: &str,
-    ) -> Throttle {
+    pub(crate) fn take_throttle(&mut self, caller: &Caller, client_id: &str) -> Throttle {
         let mut throttle =
             self.throttle.take().unwrap_or_else(|| Throttle::new(caller, QuotaKind::ConsumeBytes, client_id));
         throttle.set_client_id(client_id);

@@ -17,6 +17,10 @@ use kafka_protocol::messages::produce_response::{
     BatchIndexAndErrorMessage, LeaderIdAndEpoch, NodeEndpoint, PartitionProduceResponse, TopicProduceResponse,
 };
 use quire_engine::producer::UnknownProducerPolicy;
+use quire_handlers::append_traces::AppendTrace;
+use quire_handlers::authorized::{AuthorizedTopic, ToProduce};
+use quire_handlers::produce::{self, Appender, Batch};
+use quire_handlers::validation::UnvalidatedBatch;
 use quire_protocol::batch::{self, BatchHeader, Compression, Numbering};
 use quire_protocol::stream::{Ack, Acks};
 use quire_protocol::sync::lock;
@@ -35,10 +39,6 @@ use super::frames::{CloseReason, Request};
 use super::metadata::str_bytes;
 use super::partitions;
 use super::throttle::throttle_time_ms;
-use crate::handlers::authorized::{AuthorizedTopic, ToProduce};
-use crate::handlers::produce::{self, Appender, Batch};
-use crate::handlers::validation::UnvalidatedBatch;
-use crate::traces::AppendTrace;
 use rejected_batches::RejectedBatches;
 use rejection::Rejection;
 use request::{ParsedProduce, ProduceTarget, ReceivedBatch, TOPIC_ID_VERSION};

@@ -31,7 +31,7 @@ const ENTRIES_MAX: usize = limits::BROKER_PARTITIONS_MAX as usize;
 
 /// A connection's recent rejections, keyed by a hash of producer and partition.
 #[derive(Debug, Default)]
-pub(in crate::listeners::kafka) struct RejectedBatches {
+pub(crate) struct RejectedBatches {
     /// The first batch for a partition, if it was rejected.
     first: HashMap<u64, Blocked>,
     /// The topic that last had each name, by a hash of name and partition.

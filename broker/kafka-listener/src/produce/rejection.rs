@@ -1,13 +1,13 @@
 //! Maps the rejection of a batch to the error code that Kafka returns for the same cause.
 
+use quire_handlers::produce::HeaderError;
 use quire_protocol::batch::{BatchError, Compression, CompressionError, RecordsError, ValidationError};
 use quire_protocol::transaction::TransactionErrorKind;
 use quire_protocol::{ErrorCode, Offset};
 use quire_shard::error::RequestError;
 
 use super::CheckedBatch;
-use crate::handlers::produce::HeaderError;
-use crate::listeners::kafka::errors::{self, RequestKind, TransactionRequest};
+use crate::errors::{self, RequestKind, TransactionRequest};
 
 const CORRUPT_MESSAGE: i16 = 2;
 const INVALID_TIMESTAMP: i16 = 32;

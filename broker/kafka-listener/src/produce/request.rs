@@ -9,13 +9,13 @@ use quire_shard::Permit;
 use uuid::Uuid;
 
 use super::rejection::Rejection;
-use crate::listeners::kafka::schemas;
+use crate::schemas;
 
 /// From this version on topics are named by their id.
 pub(super) const TOPIC_ID_VERSION: i16 = 13;
 
 #[derive(Debug)]
-pub(in crate::listeners::kafka) struct ParsedProduce {
+pub(crate) struct ParsedProduce {
     /// A null or empty id is `None`.
     pub transactional_id: Option<Arc<str>>,
     pub acks: i16,
@@ -26,7 +26,7 @@ pub(in crate::listeners::kafka) struct ParsedProduce {
 
 /// A topic as the request names it: one of the two is empty.
 #[derive(Debug, Clone, Default, Hash)]
-pub(in crate::listeners::kafka) struct ProduceTarget {
+pub struct ProduceTarget {
     pub name: TopicName,
     pub id: Uuid,
 }
@@ -42,7 +42,7 @@ pub(super) struct ReceivedBatch {
 }
 
 /// Returns `None` if the request is malformed. The schema check has bounded its counts.
-pub(in crate::listeners::kafka) fn parse(body: BytesMut, version: i16) -> Option<ParsedProduce> {
+pub(crate) fn parse(body: BytesMut, version: i16) -> Option<ParsedProduce> {
     let mut fields = FieldReader { rest: body, is_flexible: version >= schemas::PRODUCE.flexible_from };
     let id = fields.read_bytes(size_of::<i16>())?;
     let transactional_id = if id.is_empty() { None } else { Some(str::from_utf8(&id).ok()?.into()) };

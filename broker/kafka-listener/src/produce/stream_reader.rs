@@ -4,6 +4,8 @@ use std::io;
 
 use kafka_protocol::messages::TopicName;
 use quire_base::budget::{Account, Reservation, StallDetector, Upload};
+use quire_handlers::produce::check_batch_len;
+use quire_handlers::producer_ids::is_producer;
 use quire_protocol::limits;
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, BufReader, Take};
 use tokio::time::timeout;
@@ -11,12 +13,10 @@ use uuid::Uuid;
 
 use super::rejection::Rejection;
 use super::request::{ParsedProduce, ProduceTarget, ReceivedBatch, TOPIC_ID_VERSION};
-use crate::handlers::produce::check_batch_len;
-use crate::handlers::producer_ids::is_producer;
-use crate::listeners::kafka::api::RequestHeader;
-use crate::listeners::kafka::client::Client;
-use crate::listeners::kafka::errors;
-use crate::listeners::kafka::frames::CloseReason;
+use crate::api::RequestHeader;
+use crate::client::Client;
+use crate::errors;
+use crate::frames::CloseReason;
 
 /// The memory that a topic or a batch takes until the response, without the topic's name (bytes).
 const RESULT_BYTES: usize = 256;

@@ -17,8 +17,8 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::request::{ProduceTarget, ReceivedBatch};
 use super::stream_reader::{Element, StreamReader};
 use super::{PendingProduce, supported_header};
-use crate::listeners::kafka::client::Client;
-use crate::listeners::kafka::frames::{CloseReason, Request};
+use crate::client::Client;
+use crate::frames::{CloseReason, Request};
 
 /// A part is complete with this many bytes. Several parts fit into a connection's memory, so the network and the disk overlap.
 const PART_BYTES: usize = limits::BATCH_BYTES_MAX / 4;

@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use quire_engine::transaction::request::{Enlistment, TransactionalProducer};
+use quire_handlers::produce::{self, Appender, Batch};
 use quire_protocol::batch::ProducerIdentity;
 use quire_protocol::sentence;
 use quire_protocol::transaction::TransactionErrorKind;
@@ -14,8 +15,7 @@ use quire_shard::error::RequestError;
 use super::PartitionWrite;
 use super::rejection::Rejection;
 use super::request::ProduceTarget;
-use crate::handlers::produce::{self, Appender, Batch};
-use crate::listeners::kafka::client::Client;
+use crate::client::Client;
 
 /// From this version on a request adds its partitions to the transaction.
 pub(super) const ADDS_PARTITIONS_VERSION: i16 = 12;

@@ -2,18 +2,18 @@
 
 use kafka_protocol::messages::share_acknowledge_request::AcknowledgementBatch;
 use quire_engine::share::{AcknowledgeKind, Acknowledgement};
+use quire_handlers::share::{PendingCommit, ShareSession};
 use quire_protocol::{Offset, TopicPartition, limits};
 
 use super::codec::{SessionRequest, SessionResponse};
 use super::session::{OPENING_EPOCH, SessionKey};
-use crate::handlers::share::{PendingCommit, ShareSession};
-use crate::listeners::kafka::client::Client;
-use crate::listeners::kafka::errors::{self, Failure};
+use crate::client::Client;
+use crate::errors::{self, Failure};
 
 /// The commit or the error of each partition that a request acknowledges.
 pub(super) struct PendingAcknowledgements(Vec<(TopicPartition, Result<PendingCommit, Failure>)>);
 
-pub(in crate::listeners::kafka) async fn respond(
+pub(crate) async fn respond(
     client: &Client,
     request: SessionRequest,
 ) -> Result<SessionResponse<'_>, Failure> {

@@ -9,16 +9,16 @@ use kafka_protocol::messages::{ShareAcknowledgeRequest, ShareFetchRequest};
 use kafka_protocol::protocol::StrBytes;
 use quire_engine::controller::Image;
 use quire_engine::share::Acquired;
+use quire_handlers::reading::ColdRead;
 use quire_protocol::TopicPartition;
 
-use crate::handlers::reading::ColdRead;
-use crate::listeners::kafka::addresses::NewLeader;
-use crate::listeners::kafka::api::{EncodedResponse, RequestHeader, SHARE_FETCH};
-use crate::listeners::kafka::client::Client;
-use crate::listeners::kafka::errors::{self, Failure};
-use crate::listeners::kafka::metadata::{topic_id, topic_uuid};
-use crate::listeners::kafka::partitions::topic_partition;
-use crate::listeners::kafka::writer::{ResponseWriter, put_endpoints, put_text};
+use crate::addresses::NewLeader;
+use crate::api::{EncodedResponse, RequestHeader, SHARE_FETCH};
+use crate::client::Client;
+use crate::errors::{self, Failure};
+use crate::metadata::{topic_id, topic_uuid};
+use crate::partitions::topic_partition;
+use crate::writer::{ResponseWriter, put_endpoints, put_text};
 
 /// The first version of ShareFetch and ShareAcknowledge with lock renewal and exact record limits.
 const RENEWAL_VERSION: i16 = 2;
@@ -27,7 +27,7 @@ const ACQUIRE_MODE_RECORD_LIMIT: i8 = 1;
 const MESSAGES_BYTES_MAX: usize = 64 * 1024;
 
 /// The fields that ShareFetch and ShareAcknowledge have in common.
-pub(in crate::listeners::kafka) struct SessionRequest {
+pub(crate) struct SessionRequest {
     pub(super) group: Option<StrBytes>,
     pub(super) member: Option<StrBytes>,
     pub(super) epoch: i32,
@@ -36,7 +36,7 @@ pub(in crate::listeners::kafka) struct SessionRequest {
 }
 
 /// The other fields of ShareFetch.
-pub(in crate::listeners::kafka) struct FetchOptions {
+pub(crate) struct FetchOptions {
     pub(super) max_wait_ms: i32,
     pub(super) min_bytes: i32,
     pub(super) max_bytes: i32,
@@ -47,7 +47,7 @@ pub(in crate::listeners::kafka) struct FetchOptions {
 
 /// The response to ShareFetch or ShareAcknowledge.
 #[derive(Default)]
-pub(in crate::listeners::kafka) struct SessionResponse<'a> {
+pub(crate) struct SessionResponse<'a> {
     pub(super) throttle_time_ms: i32,
     lock_duration: Duration,
     pub(super) partitions: BTreeMap<TopicPartition, PartitionResult>,
@@ -82,10 +82,7 @@ impl PartitionResult {
     }
 }
 
-pub(in crate::listeners::kafka) fn parse_fetch(
-    image: &Image,
-    request: ShareFetchRequest,
-) -> (SessionRequest, FetchOptions) {
+pub(crate) fn parse_fetch(image: &Image, request: ShareFetchRequest) -> (SessionRequest, FetchOptions) {
     let mut partitions = BTreeMap::<_, Vec<_>>::new();
     for topic in request.topics {
         for partition in topic.partitions {
@@ -120,10 +117,7 @@ pub(in crate::listeners::kafka) fn parse_fetch(
     (session, FetchOptions { max_wait_ms, min_bytes, max_bytes, max_records, is_exact, forgotten })
 }
 
-pub(in crate::listeners::kafka) fn parse_acknowledge(
-    image: &Image,
-    request: ShareAcknowledgeRequest,
-) -> SessionRequest {
+pub(crate) fn parse_acknowledge(image: &Image, request: ShareAcknowledgeRequest) -> SessionRequest {
     let mut partitions = BTreeMap::<_, Vec<_>>::new();
     for topic in request.topics {
         for partition in topic.partitions {
@@ -141,7 +135,7 @@ pub(in crate::listeners::kafka) fn parse_acknowledge(
     }
 }
 
-pub(in crate::listeners::kafka) fn encode_session_response<'a>(
+pub(crate) fn encode_session_response<'a>(
     client: &Client,
     head: RequestHeader,
     outcome: Result<SessionResponse<'a>, Failure>,

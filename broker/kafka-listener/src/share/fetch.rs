@@ -3,21 +3,21 @@
 use std::time::Duration;
 
 use quire_base::budget::StallDetector;
+use quire_handlers::share::{FetchLimits, ShareError, ShareSession};
 use quire_protocol::limits;
 use tokio::time::{Instant, sleep_until};
 
 use super::acknowledge::PendingAcknowledgements;
 use super::codec::{FetchOptions, SessionRequest, SessionResponse};
 use super::session::{CLOSING_EPOCH, OPENING_EPOCH, OpenSession, SessionKey, session_failure};
-use crate::handlers::share::{FetchLimits, ShareError, ShareSession};
-use crate::listeners::kafka::client::Client;
-use crate::listeners::kafka::errors::{self, Failure};
-use crate::listeners::kafka::throttle::{fetch_throttle_time_ms, hold_fetch};
+use crate::client::Client;
+use crate::errors::{self, Failure};
+use crate::throttle::{fetch_throttle_time_ms, hold_fetch};
 
 /// The delay of a response that has only errors and names no other leader, because clients repeat the fetch without a pause.
 const ERROR_DELAY: Duration = Duration::from_millis(100);
 
-pub(in crate::listeners::kafka) async fn respond<'a>(
+pub(crate) async fn respond<'a>(
     client: &'a Client,
     client_id: &str,
     request: SessionRequest,

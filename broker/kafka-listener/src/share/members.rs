@@ -12,22 +12,22 @@ use quire_engine::group::Generation;
 use quire_engine::group::description::MemberDescription;
 use quire_engine::group::records::Protocol;
 use quire_engine::group::request::{Heartbeat, HeartbeatResponse};
+use quire_handlers::{groups, share};
 use quire_shard::error::RequestError;
 
-use crate::handlers::{groups, share};
-use crate::listeners::kafka::client::Client;
-use crate::listeners::kafka::concurrently::concurrently;
-use crate::listeners::kafka::consumer_group::{
+use crate::client::Client;
+use crate::concurrently::concurrently;
+use crate::consumer_group::{
     by_topic, may_describe_assignments, missing_permission, send_heartbeat, state_name,
 };
-use crate::listeners::kafka::errors::{self, Failure, RequestKind};
-use crate::listeners::kafka::metadata::{str_bytes, topic_uuid};
-use crate::listeners::kafka::operations;
+use crate::errors::{self, Failure, RequestKind};
+use crate::metadata::{str_bytes, topic_uuid};
+use crate::operations;
 
 /// The name of Kafka's only assignor for share groups.
 const ASSIGNOR: &str = "simple";
 
-pub(in crate::listeners::kafka) async fn heartbeat(
+pub(crate) async fn heartbeat(
     client: &Client,
     client_id: &str,
     request: ShareGroupHeartbeatRequest,
@@ -97,7 +97,7 @@ fn encode_response(image: &Image, response: &HeartbeatResponse) -> ShareGroupHea
 }
 
 /// Handles ShareGroupDescribe, with one result for each distinct group.
-pub(in crate::listeners::kafka) async fn describe(
+pub(crate) async fn describe(
     client: &Client,
     mut request: ShareGroupDescribeRequest,
 ) -> ShareGroupDescribeResponse {

@@ -18,23 +18,23 @@ use kafka_protocol::messages::{
 };
 use quire_engine::group::request::{Request, Response};
 use quire_engine::group::{CoordinatorError, ShareRequest, ShareResponse};
+use quire_handlers::groups::set_up_share_group;
+use quire_handlers::share::offsets;
 use quire_protocol::{CollectBTree, Offset, TopicId};
 use uuid::Uuid;
 
-use crate::handlers::groups::set_up_share_group;
-use crate::handlers::share::offsets;
-use crate::listeners::kafka::classic_group::{GroupError, send_to_group};
-use crate::listeners::kafka::client::Client;
-use crate::listeners::kafka::concurrently::concurrently;
-use crate::listeners::kafka::errors::{self, Failure};
-use crate::listeners::kafka::metadata::{str_bytes, topic_uuid};
-use crate::listeners::kafka::partitions::{authorize_consume, authorize_describe, topic_partition};
+use crate::classic_group::{GroupError, send_to_group};
+use crate::client::Client;
+use crate::concurrently::concurrently;
+use crate::errors::{self, Failure};
+use crate::metadata::{str_bytes, topic_uuid};
+use crate::partitions::{authorize_consume, authorize_describe, topic_partition};
 
 /// The start offset and lag of a partition without state. A reset to it removes the state.
 const NO_OFFSET: i64 = -1;
 
 /// Returns one result for each distinct group.
-pub(in crate::listeners::kafka) async fn describe(
+pub(crate) async fn describe(
     client: &Client,
     mut request: DescribeShareGroupOffsetsRequest,
 ) -> DescribeShareGroupOffsetsResponse {
@@ -98,7 +98,7 @@ async fn describe_group(
 }
 
 /// Sets the start offsets of a group without members, and creates the group if it does not exist.
-pub(in crate::listeners::kafka) async fn alter(
+pub(crate) async fn alter(
     client: &Client,
     request: AlterShareGroupOffsetsRequest,
 ) -> AlterShareGroupOffsetsResponse {
@@ -154,7 +154,7 @@ async fn alter_topics(
 }
 
 /// Removes the states of whole topics from a group without members.
-pub(in crate::listeners::kafka) async fn delete(
+pub(crate) async fn delete(
     client: &Client,
     request: DeleteShareGroupOffsetsRequest,
 ) -> DeleteShareGroupOffsetsResponse {

@@ -7,27 +7,27 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
+use quire_handlers::caller::Caller;
+use quire_handlers::share::{self, ShareSession};
 use quire_protocol::ErrorCode;
 use quire_protocol::sync::lock;
 use quire_shard::error::RequestError;
 
 use super::codec::SessionRequest;
-use crate::handlers::caller::Caller;
-use crate::handlers::share::{self, ShareSession};
-use crate::listeners::kafka::client::FetchInterrupt;
-use crate::listeners::kafka::errors::{self, Failure, RequestKind};
+use crate::client::FetchInterrupt;
+use crate::errors::{self, Failure, RequestKind};
 
 pub(super) const OPENING_EPOCH: i32 = 0;
 pub(super) const CLOSING_EPOCH: i32 = -1;
 
 #[derive(Default)]
-pub(in crate::listeners::kafka) struct ShareSessions {
+pub(crate) struct ShareSessions {
     table: Mutex<SessionTable>,
     next_connection: AtomicU64,
 }
 
 /// One connection's access to the sessions. Dropping it closes those that it opened.
-pub(in crate::listeners::kafka) struct ConnectionSessions {
+pub(crate) struct ConnectionSessions {
     sessions: Arc<ShareSessions>,
     connection: u64,
 }
@@ -75,7 +75,7 @@ impl SessionKey {
 }
 
 impl ConnectionSessions {
-    pub(in crate::listeners::kafka) fn new(sessions: &Arc<ShareSessions>) -> ConnectionSessions {
+    pub(crate) fn new(sessions: &Arc<ShareSessions>) -> ConnectionSessions {
         let connection = sessions.next_connection.fetch_add(1, Ordering::Relaxed);
         ConnectionSessions { sessions: Arc::clone(sessions), connection }
     }

@@ -15,15 +15,15 @@ use quire_engine::controller::image::acls::Resource;
 use quire_engine::transaction::request::{
     Participant, TransactionDescription, TransactionFilter, TransactionState,
 };
+use quire_handlers::describe::is_permitted;
+use quire_handlers::{groups, topic_pattern, transactions};
 use quire_protocol::acl::Operation;
 use quire_protocol::{CollectBTree, ProducerId, limits};
 use quire_shard::error::RequestError;
 
-use crate::handlers::describe::is_permitted;
-use crate::handlers::{groups, topic_pattern, transactions};
-use crate::listeners::kafka::client::Client;
-use crate::listeners::kafka::errors::{self, TransactionRequest};
-use crate::listeners::kafka::metadata::str_bytes;
+use crate::client::Client;
+use crate::errors::{self, TransactionRequest};
+use crate::metadata::str_bytes;
 
 const INVALID_REGULAR_EXPRESSION: i16 = 128;
 
@@ -40,7 +40,7 @@ const STATES: [(&str, Option<TransactionState>); 8] = [
 ];
 
 /// Handles DescribeTransactions, with one result for each distinct transactional id.
-pub(in crate::listeners::kafka) async fn describe(
+pub(crate) async fn describe(
     client: &Client,
     mut request: DescribeTransactionsRequest,
 ) -> DescribeTransactionsResponse {
@@ -68,10 +68,7 @@ pub(in crate::listeners::kafka) async fn describe(
 }
 
 /// Lists the transactional ids that this broker coordinates.
-pub(in crate::listeners::kafka) async fn list(
-    client: &Client,
-    request: ListTransactionsRequest,
-) -> ListTransactionsResponse {
+pub(crate) async fn list(client: &Client, request: ListTransactionsRequest) -> ListTransactionsResponse {
     let mut names = request.state_filters.iter().collect_set();
     let mut states = Vec::new();
     names.retain(|name| {

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 /// The producers that ended transactions, each with the time at which its connection logged in. A producer replaces another one whose id
 /// has the same slot.
 #[derive(Debug, Default)]
-pub(in crate::listeners::kafka) struct TransactionEnds(Mutex<HashMap<u64, (ProducerIdentity, Instant)>>);
+pub(crate) struct TransactionEnds(Mutex<HashMap<u64, (ProducerIdentity, Instant)>>);
 
 impl TransactionEnds {
     /// Whether the producer has ended a transaction of this epoch on a newer connection.

@@ -15,6 +15,9 @@ use kafka_protocol::messages::{
 };
 use quire_engine::controller::image::acls::Resource;
 use quire_engine::transaction::request::{Participant, TransactionProtocol, TransactionalProducer};
+use quire_handlers::authorized::ToProduce;
+use quire_handlers::describe::is_permitted;
+use quire_handlers::transactions;
 use quire_protocol::acl::Operation;
 use quire_protocol::batch::ProducerIdentity;
 use quire_protocol::transaction::TransactionOutcome;
@@ -25,9 +28,6 @@ use uuid::Uuid;
 use super::client::Client;
 use super::errors::{self, TransactionRequest};
 use super::partitions;
-use crate::handlers::authorized::ToProduce;
-use crate::handlers::describe::is_permitted;
-use crate::handlers::transactions;
 
 /// From this version on, EndTxn follows KIP-890: it raises the epoch, and the response has the new one.
 const END_RAISES_EPOCH_VERSION: i16 = 5;

@@ -1,6 +1,8 @@
 //! Messages about permissions.
 
 use quire_engine::controller::image::acls::{Acl, Resource, Role};
+use quire_handlers::acl;
+use quire_handlers::caller::Caller;
 use quire_protocol::acl::{AclBinding, Operation, ResourceType, UnknownAclCode, decode};
 use quire_protocol::rpc::control::acl_cursor::At;
 use quire_protocol::rpc::control::{
@@ -11,8 +13,6 @@ use quire_protocol::{CollectBTree, ErrorCode, limits};
 use quire_shard::error::{RequestError, Result};
 
 use super::page::take_page;
-use crate::handlers::acl;
-use crate::handlers::caller::Caller;
 
 pub(super) async fn change(caller: &Caller, request: ChangeAclRequest) -> Result<ChangeAclResponse> {
     let permission = decode_acl(request.acl)?;

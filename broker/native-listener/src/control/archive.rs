@@ -1,12 +1,11 @@
 //! Translates the requests that enable and describe the archive.
 
+use quire_handlers::archive::{self, ArchivePage};
+use quire_handlers::caller::Caller;
 use quire_protocol::advice::Advice;
 use quire_protocol::rpc::control as sent;
 use quire_protocol::{CollectBTree, PartitionIndex, TopicPartition};
 use quire_shard::error::Result;
-
-use crate::handlers::archive::{self, ArchivePage};
-use crate::handlers::caller::Caller;
 
 pub(super) async fn enable(caller: &Caller) -> Result<sent::EnableArchiveResponse> {
     archive::enable(caller).await.map(|()| sent::EnableArchiveResponse {})

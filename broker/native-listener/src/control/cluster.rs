@@ -7,7 +7,16 @@ use quire_engine::controller::Level;
 use quire_engine::controller::brokers::usage::DiskSpace;
 use quire_engine::controller::image::events::Event;
 use quire_engine::controller::image::{self, BrokerState};
+use quire_handlers::caller::Caller;
+use quire_handlers::context::Context;
+use quire_handlers::group_gaps::losses::LossFinding;
+use quire_handlers::status::{self, BrokerCounts, Status};
+use quire_handlers::{cluster, findings, join};
 use quire_host::clock::Clock;
+use quire_node::config::KafkaSecurity;
+use quire_node::findings::{Finding, event_detail};
+use quire_node::health_checks::Severity;
+use quire_node::tls::expiry::CertificateRole;
 use quire_protocol::advice::Sentence;
 use quire_protocol::release::OLDEST_SUPPORTED;
 use quire_protocol::rpc::control::{
@@ -20,15 +29,6 @@ use quire_protocol::{BrokerId, CollectBTree, PartitionIndex};
 use quire_shard::error::Result;
 
 use super::values::{broker_ids, encode_partition};
-use crate::config::KafkaSecurity;
-use crate::findings::{Finding, event_detail};
-use crate::handlers::caller::Caller;
-use crate::handlers::context::Context;
-use crate::handlers::group_gaps::losses::LossFinding;
-use crate::handlers::status::{self, BrokerCounts, Status};
-use crate::handlers::{cluster, findings, join};
-use crate::health_checks::Severity;
-use crate::tls::expiry::CertificateRole;
 
 /// The maximum number of suspect replicas listed in one response. The total count is always reported.
 const SUSPECTS_LISTED_MAX: usize = 100;

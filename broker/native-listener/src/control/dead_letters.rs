@@ -1,17 +1,17 @@
 //! Messages about dead letters and retries.
 
 use bytes::Bytes;
+use quire_handlers::caller::Caller;
+use quire_handlers::dead_letters::{self, PoolFailures};
 use quire_protocol::batch::{Header, Record};
 use quire_protocol::dead_letter::ERROR_BYTES_MAX;
 use quire_protocol::quota::QuotaKind;
 use quire_protocol::rpc::control;
 use quire_protocol::{Offset, PartitionIndex, Timestamp};
+use quire_services::share::letter_batch::{FailedRecord, Original, Provenance};
 use quire_shard::error::Result;
 
-use crate::handlers::caller::Caller;
-use crate::handlers::dead_letters::{self, PoolFailures};
-use crate::listeners::native::session::Session;
-use crate::share::letter_batch::{FailedRecord, Original, Provenance};
+use crate::session::Session;
 
 pub(super) async fn write(
     session: &Session,

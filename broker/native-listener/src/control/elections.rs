@@ -2,16 +2,15 @@
 
 use std::ops::Range;
 
+use quire_handlers::caller::Caller;
+use quire_handlers::elections::{self, UncleanScope};
 use quire_protocol::rpc::control::{
     ElectLeadersRequest, ElectLeadersResponse, ElectionCandidate, OffsetRange, PlanElectionRequest,
     PlanElectionResponse,
 };
 use quire_protocol::{BrokerId, ErrorCode, Offset, PartitionIndex};
+use quire_services::elections::ReplicaSurvey;
 use quire_shard::error::{RequestError, Result};
-
-use crate::elections::ReplicaSurvey;
-use crate::handlers::caller::Caller;
-use crate::handlers::elections::{self, UncleanScope};
 
 pub(super) async fn elect(caller: &Caller, request: ElectLeadersRequest) -> Result<ElectLeadersResponse> {
     let topic = Some(request.topic.as_str()).filter(|name| !name.is_empty());

@@ -2,15 +2,14 @@
 
 use quire_engine::controller::ChangeGroupConfig;
 use quire_engine::group_config::keys;
+use quire_handlers::caller::Caller;
+use quire_handlers::group_config;
 use quire_protocol::ErrorCode;
 use quire_protocol::rpc::control::{
     AlterGroupConfigRequest, AlterGroupConfigResponse, DescribeGroupConfigResponse, GroupSetting,
     ListGroupConfigsResponse,
 };
 use quire_shard::error::{RequestError, Result};
-
-use crate::handlers::caller::Caller;
-use crate::handlers::group_config;
 
 pub(super) fn list(caller: &Caller) -> ListGroupConfigsResponse {
     ListGroupConfigsResponse { groups: group_config::list(caller) }

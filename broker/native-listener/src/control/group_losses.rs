@@ -3,13 +3,13 @@
 use quire_engine::controller::Image;
 use quire_engine::group::description::GroupDescription;
 use quire_engine::group::records::{LossCause, Start};
+use quire_handlers::caller::Caller;
+use quire_handlers::groups;
 use quire_protocol::Timestamp;
 use quire_protocol::rpc::control;
 use quire_shard::error::Result;
 
 use super::groups::{decode_partitions, topic_name};
-use crate::handlers::caller::Caller;
-use crate::handlers::groups;
 
 pub(super) async fn dismiss(
     caller: &Caller,

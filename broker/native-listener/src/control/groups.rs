@@ -16,7 +16,11 @@ use quire_engine::group::request::{
 use quire_engine::group::{Assignor, Generation, Partitions, RemovalReason};
 use quire_engine::group_config::OffsetReset;
 use quire_engine::share::RecordState;
+use quire_handlers::caller::Caller;
+use quire_handlers::context::Context;
+use quire_handlers::{consumer_group, dead_letters, groups, share};
 use quire_host::clock::Clock;
+use quire_peers::coordinator::{CoordinatorLocation, MemberTimeout, OffsetRewind};
 use quire_protocol::acl::{self, Operation};
 use quire_protocol::rpc::control;
 use quire_protocol::rpc::control::hold_group_request::Action;
@@ -28,11 +32,7 @@ use quire_shard::error::{RequestError, Result};
 
 use super::group_losses;
 use super::values::decode_topic_id;
-use crate::coordinator::{CoordinatorLocation, MemberTimeout, OffsetRewind};
-use crate::handlers::caller::Caller;
-use crate::handlers::context::Context;
-use crate::handlers::{consumer_group, dead_letters, groups, share};
-use crate::listeners::native::session::Session;
+use crate::session::Session;
 
 pub(super) async fn find_coordinator(
     caller: &Caller,
@@ -369,9 +369,7 @@ fn decode_heartbeat(caller: &Caller, request: control::GroupHeartbeatRequest) ->
     })
 }
 
-pub(in crate::listeners::native) fn decode_partitions(
-    entry: &[control::TopicPartitions],
-) -> Result<Partitions> {
+pub(crate) fn decode_partitions(entry: &[control::TopicPartitions]) -> Result<Partitions> {
     let count = entry.iter().map(|entry| entry.partitions.len()).sum::<usize>();
     let max = limits::GROUP_PARTITIONS_MAX;
     if count > max {

@@ -4,6 +4,9 @@ use std::num::NonZeroU32;
 
 use bytes::Bytes;
 use quire_engine::controller::image::Topic;
+use quire_handlers::caller::Caller;
+use quire_handlers::keys::{self, KeyQuery};
+use quire_handlers::{key_layouts, record_ids};
 use quire_protocol::batch::{Header, RecordView};
 use quire_protocol::key_hash::KeyHashes;
 use quire_protocol::rpc::control::{
@@ -14,9 +17,6 @@ use quire_protocol::{LeaderEpoch, Offset, PartitionIndex, TopicPartition};
 use quire_shard::error::RequestError;
 
 use super::values::decode_topic_id;
-use crate::handlers::caller::Caller;
-use crate::handlers::keys::{self, KeyQuery};
-use crate::handlers::{key_layouts, record_ids};
 
 pub(super) async fn read(caller: &Caller, request: ReadKeyRequest) -> Result<ReadKeyResponse, RequestError> {
     let query = KeyQuery {

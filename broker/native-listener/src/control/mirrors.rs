@@ -4,18 +4,17 @@ use std::ops::Range;
 use std::time::Duration;
 
 use quire_engine::controller::image::mirrors::{MirrorState, TopicMirror};
+use quire_handlers::caller::Caller;
+use quire_handlers::mirrors::{self, StartedMirror};
 use quire_protocol::advice::Advice;
 use quire_protocol::rpc::control as sent;
 use quire_protocol::{CollectBTree, Offset, PartitionIndex};
+use quire_services::mirror::admin::TopicSelection;
+use quire_services::mirror::promote::PromotionMode;
+use quire_services::mirror::returning::ReturnStep;
+use quire_services::mirror::start::StartRequest;
+use quire_services::mirror::status::{PartitionStatus, TopicStatus};
 use quire_shard::error::Result;
-
-use crate::handlers::caller::Caller;
-use crate::handlers::mirrors::{self, StartedMirror};
-use crate::mirror::admin::TopicSelection;
-use crate::mirror::promote::PromotionMode;
-use crate::mirror::returning::ReturnStep;
-use crate::mirror::start::StartRequest;
-use crate::mirror::status::{PartitionStatus, TopicStatus};
 
 pub(super) async fn start(
     caller: &Caller,

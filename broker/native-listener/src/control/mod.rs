@@ -28,10 +28,12 @@ use quire_protocol::rpc::control::response::Body as Response;
 use quire_shard::error::RequestError;
 
 pub(super) use groups::decode_partitions;
+pub(super) use users::encode_certificate;
 pub(super) use values::decode_topic_id;
 
+use quire_handlers::producer_ids;
+
 use super::session::Session;
-use crate::handlers::producer_ids;
 
 /// Handles every request after the hello.
 pub(super) async fn respond(session: &Session, request: Request) -> Result<Response, RequestError> {

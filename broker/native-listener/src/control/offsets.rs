@@ -1,5 +1,8 @@
 //! Messages about positions in partitions.
 
+use quire_handlers::caller::Caller;
+use quire_handlers::offsets::{FoundTimes, ListedOffset, OffsetFinder, OffsetSpec, look_up_all};
+use quire_handlers::trim::{self, TrimRequest};
 use quire_protocol::key_hash::KeyHash;
 use quire_protocol::key_layout::KeyLayout;
 use quire_protocol::rpc::control::position::At;
@@ -12,9 +15,6 @@ use quire_protocol::{Offset, PartitionIndex, TimeRange, Timestamp, limits};
 use quire_shard::error::{RequestError, Result};
 
 use super::values::decode_topic_id;
-use crate::handlers::caller::Caller;
-use crate::handlers::offsets::{FoundTimes, ListedOffset, OffsetFinder, OffsetSpec, look_up_all};
-use crate::handlers::trim::{self, TrimRequest};
 
 /// Looks up offsets in several partitions; a partition that fails does not fail the others.
 pub(super) async fn list(caller: &Caller, request: ListOffsetsRequest) -> Result<ListOffsetsResponse> {

@@ -1,6 +1,11 @@
 //! Messages that describe a principal, preview changes of access, and list or withdraw join tokens.
 
 use quire_engine::controller::image::acls::Entry;
+use quire_handlers::caller::Caller;
+use quire_handlers::join::{self, ListedToken};
+use quire_handlers::principals::preview::{self, PlannedChanges, Preview, RemainingGrant, UserAction};
+use quire_handlers::principals::{self, PrincipalDescription};
+use quire_node::tls::authority;
 use quire_protocol::acl::AclBinding;
 use quire_protocol::advice::Advice;
 use quire_protocol::limits;
@@ -8,16 +13,11 @@ use quire_protocol::rpc::control::{
     self, DescribePrincipalResponse, JoinTokenDescription, ListJoinTokensResponse, PreviewAccessRequest,
     PreviewAccessResponse, WithdrawJoinTokenResponse,
 };
+use quire_services::audit::Protocol;
 use quire_shard::error::{RequestError, Result};
 
 use super::acl::{decode_acl, encode_acl, unknown_code_error};
 use super::users::encode_user;
-use crate::audit::Protocol;
-use crate::handlers::caller::Caller;
-use crate::handlers::join::{self, ListedToken};
-use crate::handlers::principals::preview::{self, PlannedChanges, Preview, RemainingGrant, UserAction};
-use crate::handlers::principals::{self, PrincipalDescription};
-use crate::tls::authority;
 
 pub(super) async fn describe(caller: &Caller, name: &str) -> Result<DescribePrincipalResponse> {
     let PrincipalDescription { state, roles, bindings, omitted_permissions, mut connections } =

@@ -1,5 +1,7 @@
 //! Translates the requests about client quotas.
 
+use quire_handlers::caller::Caller;
+use quire_handlers::quotas;
 use quire_protocol::quota::{self, QuotaKind};
 use quire_protocol::rpc::control::{
     AppliedQuota, ChangeQuotaResponse, ListQuotasRequest, ListQuotasResponse, QuotaChange, QuotaEntry,
@@ -8,8 +10,6 @@ use quire_protocol::rpc::control::{
 use quire_shard::error::Result;
 
 use super::page::take_page;
-use crate::handlers::caller::Caller;
-use crate::handlers::quotas;
 
 pub(super) async fn change(caller: &Caller, request: QuotaChange) -> Result<ChangeQuotaResponse> {
     quotas::change(caller, vec![request.into()]).await.map(|()| ChangeQuotaResponse {})

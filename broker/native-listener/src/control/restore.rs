@@ -1,13 +1,12 @@
 //! Translates the request for a restore.
 
+use quire_handlers::caller::Caller;
+use quire_handlers::restore;
 use quire_protocol::advice::{Advice, Sentence};
 use quire_protocol::rpc::control::{RestoreArchiveRequest, RestoreArchiveResponse};
 use quire_protocol::{Timestamp, sentence};
+use quire_services::archive::restore::{RestoreOptions, RestoreProgress};
 use quire_shard::error::Result;
-
-use crate::archive::restore::{RestoreOptions, RestoreProgress};
-use crate::handlers::caller::Caller;
-use crate::handlers::restore;
 
 /// The most warnings, and the most errors, in a response.
 const LINES_MAX: usize = 1000;

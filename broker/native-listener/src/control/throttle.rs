@@ -1,11 +1,10 @@
 //! Translates the request for this broker's quota meters.
 
+use quire_handlers::caller::Caller;
+use quire_handlers::throttle::{self, Usage};
 use quire_protocol::limits;
 use quire_protocol::rpc::control::{QuotaMeter, QuotaUsageResponse};
 use quire_shard::error::Result;
-
-use crate::handlers::caller::Caller;
-use crate::handlers::throttle::{self, Usage};
 
 pub(super) fn usage(caller: &Caller) -> Result<QuotaUsageResponse> {
     let all = throttle::report(caller)?;

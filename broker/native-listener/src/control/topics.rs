@@ -2,6 +2,10 @@
 
 use quire_engine::controller::topics::undeletion::SetAside;
 use quire_engine::controller::{AlterTopic, CreateTopic, image};
+use quire_handlers::caller::Caller;
+use quire_handlers::context::Context;
+use quire_handlers::describe::{self, TopicLookupError};
+use quire_handlers::{defaults, deletion, topics};
 use quire_protocol::rpc::control::{
     self, AlterTopicRequest, AlterTopicResponse, CreateTopicRequest, CreateTopicResponse, DeleteTopicRequest,
     DeleteTopicResponse, DescribeTopicsRequest, DescribeTopicsResponse, ListTopicsResponse,
@@ -12,10 +16,6 @@ use quire_protocol::{CollectBTree, TopicId, TopicPartition};
 use quire_shard::error::{RequestError, Result};
 
 use super::values::encode_partition;
-use crate::handlers::caller::Caller;
-use crate::handlers::context::Context;
-use crate::handlers::describe::{self, TopicLookupError};
-use crate::handlers::{defaults, deletion, topics};
 
 pub(super) fn list(caller: &Caller) -> ListTopicsResponse {
     ListTopicsResponse {

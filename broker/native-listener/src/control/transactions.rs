@@ -9,6 +9,8 @@ use quire_engine::transaction::request::{
     Enlistment, Participant, TransactionDescription, TransactionFilter, TransactionProtocol,
     TransactionState, TransactionalProducer,
 };
+use quire_handlers::caller::Caller;
+use quire_handlers::{hanging_transactions, transactional_offsets, transactions};
 use quire_host::clock::Clock;
 use quire_protocol::batch::ProducerIdentity;
 use quire_protocol::rpc::control;
@@ -20,8 +22,6 @@ use quire_shard::error::{RequestError, Result};
 
 use super::groups;
 use super::values::decode_topic_id;
-use crate::handlers::caller::Caller;
-use crate::handlers::{hanging_transactions, transactional_offsets, transactions};
 
 /// A description names at most this many missing markers, because each may have a reason of its own.
 const MISSING_MARKERS_MAX: usize = 1000;

@@ -3,6 +3,10 @@
 use std::time::Duration;
 
 use quire_engine::controller::image::logins::User;
+use quire_handlers::caller::Caller;
+use quire_handlers::{authority, users};
+use quire_node::tls::renewal::Step;
+use quire_peers::certificates::SignedCert;
 use quire_protocol::rpc::control::change_user_request::Change;
 use quire_protocol::rpc::control::{
     self, AuthorityRequest, AuthorityResponse, Certificate, CertifyUserRequest, ChangeUserRequest,
@@ -11,17 +15,17 @@ use quire_protocol::rpc::control::{
 use quire_shard::error::{RequestError, Result};
 
 use super::page::take_page;
-use crate::handlers::caller::Caller;
-use crate::handlers::{authority, users};
-use crate::tls::live::SignedCert;
-use crate::tls::renewal::Step;
 
 pub(super) async fn issue_certificate(caller: &Caller, request: CertifyUserRequest) -> Result<Certificate> {
     let signed = match request.is_new {
         true => users::create(caller, &request.name, &request.public_key).await?,
         false => users::certify_key(caller, &request.name, &request.public_key).await?,
     };
-    Ok(signed.into())
+    Ok(encode_certificate(signed))
+}
+
+pub(crate) fn encode_certificate(signed: SignedCert) -> Certificate {
+    Certificate { certificate_pem: signed.certificate_pem, authority_pem: signed.authority_pem }
 }
 
 pub(super) async fn change(caller: &Caller, request: ChangeUserRequest) -> Result<ChangeUserResponse> {
@@ -81,10 +85,4 @@ pub(super) async fn manage_authority(
         users_behind: described.users_behind.iter().map(ToString::to_string).collect(),
         authority_pem: described.authority_pem,
     })
-}
-
-impl From<SignedCert> for Certificate {
-    fn from(signed: SignedCert) -> Certificate {
-        Certificate { certificate_pem: signed.certificate_pem, authority_pem: signed.authority_pem }
-    }
 }

@@ -5,7 +5,7 @@ use quire_protocol::rpc::control;
 use quire_protocol::{BrokerId, TopicId};
 use quire_shard::error::RequestError;
 
-pub(in crate::listeners::native) fn decode_topic_id(bytes: &[u8]) -> Result<TopicId, RequestError> {
+pub(crate) fn decode_topic_id(bytes: &[u8]) -> Result<TopicId, RequestError> {
     TopicId::from_slice(bytes).ok_or_else(|| RequestError::invalid("a topic id has 16 bytes"))
 }
 

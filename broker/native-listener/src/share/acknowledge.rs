@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use quire_base::budget::Reservation;
 use quire_engine::share::{AcknowledgeKind, Acknowledgement, EarlierLock};
+use quire_handlers::caller::Caller;
+use quire_handlers::share::{PendingCommit, ShareError, ShareSession};
 use quire_protocol::dead_letter::ERROR_BYTES_MAX;
 use quire_protocol::rpc::control::share_acknowledgement::Kind;
 use quire_protocol::rpc::control::{
@@ -13,9 +15,7 @@ use quire_protocol::rpc::control::{
 use quire_protocol::{LeaderEpoch, Offset, PartitionIndex, TopicPartition};
 use quire_shard::error::RequestError;
 
-use crate::handlers::caller::Caller;
-use crate::handlers::share::{PendingCommit, ShareError, ShareSession};
-use crate::listeners::native::control::decode_topic_id;
+use crate::control::decode_topic_id;
 
 /// A response names at most this many errors, so that it stays small. Further failures get the last of them.
 const ERRORS_MAX: usize = 16;

@@ -3,13 +3,12 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use quire_handlers::caller::Caller;
+use quire_handlers::share::{Fetched, FetchedPartition, ShareSession};
 use quire_protocol::batch::BatchHeader;
 use quire_protocol::rpc::control::{AcquiredRecords, ShareFetchPartition, ShareFetchResponse, ShareSettings};
 use quire_protocol::{ErrorCode, TopicPartition, limits};
 use quire_shard::error::RequestError;
-
-use crate::handlers::caller::Caller;
-use crate::handlers::share::{Fetched, FetchedPartition, ShareSession};
 
 /// The most bytes of batches that a client keeps for one session.
 const KEPT_BYTES_MAX: usize = limits::BATCH_BYTES_MAX;

@@ -14,6 +14,8 @@ use bytes::Bytes;
 use futures_util::future::{OptionFuture, join};
 use futures_util::stream::{self, BoxStream, StreamExt};
 use quire_base::budget::Account;
+use quire_handlers::share::{self, FetchLimits, Fetched, ShareSession};
+use quire_handlers::throttle::Throttle;
 use quire_protocol::quota::QuotaKind;
 use quire_protocol::rpc::control::{self, OpenShareSessionRequest, ShareSessionRequest, request, response};
 use quire_shard::error::RequestError;
@@ -25,8 +27,6 @@ use super::control::decode_partitions;
 use super::message::{StreamEnd, write_or_evict};
 use super::rpc::{self, MessageMemory};
 use super::session::Session;
-use crate::handlers::share::{self, FetchLimits, Fetched, ShareSession};
-use crate::handlers::throttle::Throttle;
 use acknowledge::AppliedAcknowledgements;
 use fetch::KeptBatches;
 

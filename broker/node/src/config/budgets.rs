@@ -29,21 +29,21 @@ pub struct Budgets {
     /// Memory for batches received and not yet acknowledged.
     pub produce_bytes: usize,
     /// Memory for data read from disk and not yet delivered to the client.
-    pub(crate) cold_read_bytes: usize,
+    pub cold_read_bytes: usize,
     /// The default of `archive.cache_bytes`.
     pub(super) archive_cache_bytes: usize,
     /// Memory for frames fetched from leaders and not yet appended.
-    pub(crate) replica_bytes: usize,
+    pub replica_bytes: usize,
     /// Memory for the state of idempotent producers in all replicas.
-    pub(crate) producer_bytes: usize,
+    pub producer_bytes: usize,
     /// The size of each budget for requests and responses that carry no records.
-    pub(crate) rpc_bytes: usize,
+    pub rpc_bytes: usize,
     /// The flow-control window of a native connection.
-    pub(crate) connection_window_bytes: u32,
+    pub connection_window_bytes: u32,
     /// The flow-control window of a native stream.
-    pub(crate) stream_window_bytes: u32,
+    pub stream_window_bytes: u32,
     /// Threads for CPU-bound work.
-    pub(crate) threads: usize,
+    pub threads: usize,
 }
 
 impl Budgets {

@@ -100,7 +100,7 @@ impl KafkaConfig {
 
 impl KafkaListen {
     /// Creates a plaintext listener that advertises the address that each client connected to.
-    pub(crate) fn new(name: &str, address: SocketAddr, principal: &str) -> KafkaListen {
+    pub fn new(name: &str, address: SocketAddr, principal: &str) -> KafkaListen {
         let (name, principal) = (name.to_owned(), principal.to_owned());
         KafkaListen {
             name,

@@ -588,7 +588,7 @@ mod tests {
     /// Checks that `config/quire.toml` has every option, with a comment and its default.
     #[test]
     fn the_sample_lists_every_option_with_its_default() {
-        let text = include_str!("../../../config/quire.toml");
+        let text = include_str!("../../../../config/quire.toml");
         let sample: Table = text.parse().expect("the sample is TOML");
         // The sample has this section as a comment, because a source has no default name.
         let mut options = default_options();

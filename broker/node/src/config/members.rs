@@ -5,17 +5,17 @@ use crate::tls::join_secret::JoinSecret;
 
 /// Brokers that found and join their cluster by themselves: see [`Config::set_members`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Members {
+pub struct Members {
     /// This broker's entry in the list.
-    pub(crate) own: HostPort,
-    pub(crate) others: Vec<HostPort>,
+    pub own: HostPort,
+    pub others: Vec<HostPort>,
     /// The first entry of the list. Only that broker may found the cluster.
-    pub(crate) founder: HostPort,
-    pub(crate) secret: JoinSecret,
+    pub founder: HostPort,
+    pub secret: JoinSecret,
 }
 
 impl Members {
-    pub(crate) fn is_founder(&self) -> bool {
+    pub fn is_founder(&self) -> bool {
         self.own == self.founder
     }
 }

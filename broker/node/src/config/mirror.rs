@@ -20,23 +20,23 @@ pub struct SourceSettings {
     pub bootstrap: Vec<HostPort>,
     /// The most that each local broker fetches; `None` is unlimited.
     pub bytes_per_second: Option<u64>,
-    pub(crate) tls: Option<SourceTls>,
-    pub(crate) login: Option<SourceLogin>,
+    pub tls: Option<SourceTls>,
+    pub login: Option<SourceLogin>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct SourceTls {
+pub struct SourceTls {
     /// `None`: the system's authorities.
-    pub(crate) ca_file: Option<PathBuf>,
+    pub ca_file: Option<PathBuf>,
     /// The files of a client certificate and its key.
-    pub(crate) identity: Option<(PathBuf, PathBuf)>,
+    pub identity: Option<(PathBuf, PathBuf)>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct SourceLogin {
-    pub(crate) mechanism: SaslMechanism,
-    pub(crate) user: String,
-    pub(crate) password_file: PathBuf,
+pub struct SourceLogin {
+    pub mechanism: SaslMechanism,
+    pub user: String,
+    pub password_file: PathBuf,
 }
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -231,7 +231,7 @@ mod tests {
     fn the_sample_lists_every_option_of_a_source() {
         for (option, default) in toml::Table::try_from(RawSource::default()).unwrap() {
             assert!(
-                include_str!("../../../config/quire.toml").contains(&format!("\n#{option} = {default}\n")),
+                include_str!("../../../../config/quire.toml").contains(&format!("\n#{option} = {default}\n")),
                 "{option}"
             );
         }

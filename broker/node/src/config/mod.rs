@@ -10,7 +10,7 @@
 
 mod archive;
 mod budgets;
-pub(crate) mod external;
+pub mod external;
 mod kafka;
 mod listen;
 mod load;
@@ -40,12 +40,12 @@ pub use kafka::{KafkaConfig, KafkaListen};
 pub use listen::{InvalidListen, listen_address};
 pub use load::{ConfigError, cause_in_line};
 pub use members::InvalidMembers;
-pub(crate) use members::Members;
+pub use members::Members;
 pub use mirror::SourceSettings;
-pub(crate) use oauth::{KeySource, OAuthConfig};
+pub use oauth::{KeySource, OAuthConfig};
 pub use security::KafkaSecurity;
 
-/// A broker's checked configuration, for [`Builder::config`](crate::Builder::config). `config/quire.toml` lists every option with its
+/// A broker's checked configuration, for `Builder::config`. `config/quire.toml` lists every option with its
 /// default and its cost.
 // The fields are hidden, because they are not a stable API.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -69,9 +69,9 @@ pub struct Config {
     #[doc(hidden)]
     pub kafka: KafkaConfig,
     /// The issuer of the tokens that Kafka clients may log in with.
-    pub(crate) oauth: Option<OAuthConfig>,
+    pub oauth: Option<OAuthConfig>,
     /// Whether the broker records changes, logins and refusals in the topic `__quire_audit`.
-    pub(crate) is_audit_enabled: bool,
+    pub is_audit_enabled: bool,
     /// The clusters that topics can be mirrored from, by name.
     #[doc(hidden)]
     pub mirror_sources: BTreeMap<String, SourceSettings>,
@@ -87,7 +87,7 @@ pub struct BrokerConfig {
     /// The number of threads that own partitions.
     pub shards: usize,
     /// The broker's rack, for spreading replicas; empty if it has none.
-    pub(crate) rack: String,
+    pub rack: String,
     /// How long a shutdown waits for clients to receive their pending responses.
     pub drain: Duration,
     /// How long a deleted topic's files stay.
@@ -95,11 +95,11 @@ pub struct BrokerConfig {
     /// How long a deleted topic can be undeleted.
     pub undelete_time: Duration,
     /// How long the committed offsets of a group without members are kept; `None`: as long as their topics.
-    pub(crate) offsets_retention: Option<Duration>,
+    pub offsets_retention: Option<Duration>,
     /// The background check of logs for damage.
     pub scrub: ScrubConfig,
     /// The size of the journal, through which partitions share their small syncs (bytes); 0: each syncs its own file.
-    pub(crate) journal_bytes: u64,
+    pub journal_bytes: u64,
     /// The size of each thread pool for disk work; `None`: the defaults. Only test brokers set it.
     pub disk_threads: Option<NonZero<usize>>,
     /// Whether the `OTEL_` variables can enable the export of traces. Only test brokers clear it.
@@ -119,7 +119,7 @@ pub struct ScrubConfig {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NetworkConfig {
     /// The source of UDP sockets. Only tests set it.
-    pub(crate) sockets: Sockets,
+    pub sockets: Sockets,
     /// The address for native clients, over UDP and TCP; port 0 picks a free one.
     pub listen: SocketAddr,
     /// The address advertised to clients; `None` advertises the listen address.
@@ -127,16 +127,16 @@ pub struct NetworkConfig {
     /// The UDP address that other brokers connect to; port 0 picks a free one.
     pub peer_listen: SocketAddr,
     /// The address advertised to other brokers; `None` advertises the listen address.
-    pub(crate) peer_advertise: Option<HostPort>,
+    pub peer_advertise: Option<HostPort>,
     /// Whether an operator configured an address for other brokers. Such a broker is meant for a cluster, and
     /// does not found one by default.
     pub expects_peers: bool,
     /// New addresses of brokers that moved while the whole cluster was down.
     pub moved_peers: Vec<(BrokerId, HostPort)>,
     /// Addresses to try when other brokers are unreachable at their known ones.
-    pub(crate) peers: Vec<HostPort>,
+    pub peers: Vec<HostPort>,
     /// The limit of native clients' connections.
-    pub(crate) connections_max: usize,
+    pub connections_max: usize,
 }
 
 /// The default of `network.peer_listen`.
@@ -146,13 +146,13 @@ const PEER_LISTEN_DEFAULT: &str = "0.0.0.0:9441";
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TlsConfig {
     /// Host names and addresses in the broker's certificate, beside `localhost`, loopback and the advertised host.
-    pub(crate) names: Vec<String>,
+    pub names: Vec<String>,
     /// Whether clients without a certificate are accepted.
     pub anonymous: bool,
     /// Certificates from an external certificate authority.
     pub external: ExternalTls,
     /// Encrypts the certificate authority's key in the metadata, instead of a key that each controller stores.
-    pub(crate) passphrase: Option<Passphrase>,
+    pub passphrase: Option<Passphrase>,
 }
 
 /// The checked options of `[cluster]`, and the way in which a new broker gets its cluster.
@@ -161,28 +161,28 @@ pub struct ClusterConfig {
     /// Whether a broker with a new data directory founds or joins a cluster.
     pub first_start: FirstStart,
     /// The static member list, with which a new broker founds or joins a cluster: see [`Config::set_members`].
-    pub(crate) members: Option<Members>,
+    pub members: Option<Members>,
     /// The session timeout: a broker without a heartbeat for this long is fenced.
-    pub(crate) session: Duration,
+    pub session: Duration,
     /// The interval between a broker's heartbeats.
-    pub(crate) heartbeat: Duration,
+    pub heartbeat: Duration,
     /// A follower that lags for longer than this leaves the ISR.
     pub replica_lag: Duration,
     /// The delay before a returned, in-sync preferred leader leads again; `None` leaves that to operators.
-    pub(crate) leader_return: Option<Duration>,
+    pub leader_return: Option<Duration>,
     /// The largest tolerated difference between brokers' wall clocks.
-    pub(crate) clock_offset_max: Duration,
+    pub clock_offset_max: Duration,
     /// The longest round trip between brokers that the metadata quorum must work with.
-    pub(crate) round_trip_max: Duration,
+    pub round_trip_max: Duration,
     /// The replicas of a broker that stays fenced this long are rebuilt on other brokers; `None`: never.
-    pub(crate) rebuild_after: Option<Duration>,
+    pub rebuild_after: Option<Duration>,
     /// Whether a broker that is much slower than the others gives up its leaderships and leaves the ISRs.
-    pub(crate) relieves_slow_brokers: bool,
+    pub relieves_slow_brokers: bool,
 }
 
 /// A passphrase. `Debug` does not show it.
 #[derive(Clone, PartialEq, Eq)]
-pub(crate) struct Passphrase(pub(crate) String);
+pub struct Passphrase(pub String);
 
 impl fmt::Debug for Passphrase {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -270,7 +270,7 @@ impl Config {
 
     /// Returns whether the broker listens on every address, but its certificate has no name that other
     /// machines can use.
-    pub(crate) fn is_nameless(&self) -> bool {
+    pub fn is_nameless(&self) -> bool {
         let NetworkConfig { listen, advertise, .. } = &self.network;
         listen.ip().is_unspecified() && advertise.is_none() && self.tls.names.is_empty()
     }
@@ -278,7 +278,7 @@ impl Config {
 
 impl NetworkConfig {
     /// Returns whether an operator or a program chose the address for other brokers.
-    pub(crate) fn has_explicit_peer_listen(&self) -> bool {
+    pub fn has_explicit_peer_listen(&self) -> bool {
         let is_free_port = self.peer_listen == SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
         let is_default = listen_address(PEER_LISTEN_DEFAULT) == Ok(self.peer_listen);
         self.expects_peers || !(is_free_port || is_default)
@@ -315,7 +315,7 @@ impl FromStr for HostPort {
 }
 
 /// Returns the address at which a local client reaches a bound socket.
-pub(crate) fn local_connect_address(address: SocketAddr) -> HostPort {
+pub fn local_connect_address(address: SocketAddr) -> HostPort {
     let host = match address.ip() {
         IpAddr::V4(ip) if ip.is_unspecified() => "127.0.0.1".to_owned(),
         IpAddr::V6(ip) if ip.is_unspecified() => "::1".to_owned(),

@@ -30,16 +30,16 @@ pub(super) struct OAuth {
 
 /// The checked options of `[oauth]`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct OAuthConfig {
-    pub(crate) issuer: String,
+pub struct OAuthConfig {
+    pub issuer: String,
     pub(crate) audiences: Vec<String>,
     /// `None`: `aud`, or `client_id` in an access token of Amazon Cognito.
     pub(crate) audience_claim: Option<String>,
-    pub(crate) jwks: KeySource,
+    pub jwks: KeySource,
     /// The file with a bearer token for the URL.
     pub(crate) jwks_token_file: Option<PathBuf>,
     /// The authorities for an https URL; `None`: the system's.
-    pub(crate) authorities: Option<PathBuf>,
+    pub authorities: Option<PathBuf>,
     pub(crate) principal_claim: String,
     pub(crate) refresh: Duration,
     pub(crate) leeway: Duration,
@@ -47,7 +47,7 @@ pub(crate) struct OAuthConfig {
 
 /// The location of an issuer's key set.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum KeySource {
+pub enum KeySource {
     Url(Url),
     File(PathBuf),
 }

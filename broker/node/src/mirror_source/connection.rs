@@ -64,7 +64,7 @@ impl Connection {
         Ok(printable(response.cluster_id.as_deref().unwrap_or_default()))
     }
 
-    pub(crate) async fn call<Q: Call>(&mut self, request: Q) -> Result<Q::Response, SourceError> {
+    pub async fn call<Q: Call>(&mut self, request: Q) -> Result<Q::Response, SourceError> {
         self.client.call(request).await.map_err(|error| self.broker.failure(&error))
     }
 }

@@ -94,7 +94,7 @@ impl Source {
     }
 
     /// Returns the settings that were set for each group.
-    pub(crate) async fn group_settings(&self, groups: &[String]) -> Result<SettingsByName, SourceError> {
+    pub async fn group_settings(&self, groups: &[String]) -> Result<SettingsByName, SourceError> {
         self.settings_of(GROUP_RESOURCE, groups).await.map(values_only)
     }
 
@@ -188,10 +188,7 @@ impl Source {
 
 impl Connection {
     /// Like [`Source::describe_topic_settings`], from the metadata of this broker.
-    pub(crate) async fn topic_settings(
-        &mut self,
-        topics: &[String],
-    ) -> Result<DescribedSettings, SourceError> {
+    pub async fn topic_settings(&mut self, topics: &[String]) -> Result<DescribedSettings, SourceError> {
         let mut results = DescribedSettings::new();
         for chunk in topics.chunks(TOPICS_AT_ONCE) {
             let response = self.call(settings_request(TOPIC_RESOURCE, chunk)).await?;

@@ -54,7 +54,7 @@ pub struct SourceGroup {
 }
 
 impl SourceGroup {
-    pub(crate) fn is_share(&self) -> bool {
+    pub fn is_share(&self) -> bool {
         self.protocol_type == "share"
     }
 }
@@ -108,10 +108,7 @@ impl Source {
     }
 
     /// Like [`Source::group_offsets`], for the start offsets of share groups.
-    pub(crate) async fn share_starts(
-        &self,
-        groups: &[SourceGroup],
-    ) -> Vec<Result<Vec<GroupOffset>, SourceError>> {
+    pub async fn share_starts(&self, groups: &[SourceGroup]) -> Vec<Result<Vec<GroupOffset>, SourceError>> {
         self.ask_coordinators(groups, GROUPS_AT_ONCE, |groups| self.fetch_share_starts(groups)).await
     }
 

@@ -14,21 +14,21 @@ pub const PROBE_NAME: &str = "0-quire-mirror-check";
 
 /// Whether selected topics, or groups that read them, are hidden from the source's user.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Hidden {
+pub enum Hidden {
     None,
     Possible,
     Certain,
 }
 
 impl Hidden {
-    pub(crate) fn topics_warning(self, source: &str) -> Option<String> {
+    pub fn topics_warning(self, source: &str) -> Option<String> {
         let verb = self.verb()?;
         Some(format!(
             "\"{source}\" {verb} selected topics, and they are not mirrored: allow its user to describe and read them"
         ))
     }
 
-    pub(crate) fn groups_warning(self, source: &str) -> Option<String> {
+    pub fn groups_warning(self, source: &str) -> Option<String> {
         let verb = self.verb()?;
         Some(format!(
             "\"{source}\" {verb} groups that read the mirrored topics, and they get no offsets here: allow its user to describe all groups"
@@ -47,7 +47,7 @@ impl Hidden {
 impl Source {
     /// Checks the topics with these prefixes. `reported` is from a Quire source's report, and covers all its topics. The source may log
     /// a denial.
-    pub(crate) async fn hidden_topics(
+    pub async fn hidden_topics(
         &self,
         reported: Option<bool>,
         prefixes: &BTreeSet<&str>,
@@ -69,7 +69,7 @@ impl Source {
     }
 
     /// Checks the groups that have offsets in these topics. A Quire source reports that with a restore point, and others are probed.
-    pub(crate) async fn hidden_groups(&self, topics: &[TopicId]) -> Result<Hidden, SourceError> {
+    pub async fn hidden_groups(&self, topics: &[TopicId]) -> Result<Hidden, SourceError> {
         let reported = match self.restore_point(topics).await {
             Ok(PointResponse { has_hidden_groups: Some(false), point, .. }) => {
                 // A point has no groups of the topics that it lacks.
@@ -93,7 +93,7 @@ impl Source {
     }
 
     /// Whether the user's permission Describe does not cover every name. The source may log the request as a denial.
-    pub(crate) async fn refuses_some_groups(&self, metadata: &SourceMetadata) -> bool {
+    pub async fn refuses_some_groups(&self, metadata: &SourceMetadata) -> bool {
         let Some(coordinator) = metadata.brokers.values().next().cloned() else { return false };
         // A broker checks the permission before it checks that it is the coordinator.
         let probe = SourceGroup {
@@ -108,7 +108,7 @@ impl Source {
     }
 
     /// Whether hidden groups had offsets in the topics of the last restore point; `None` if the source does not say.
-    pub(crate) fn has_hidden_groups(&self) -> Option<bool> {
+    pub fn has_hidden_groups(&self) -> Option<bool> {
         *lock(&self.has_hidden_groups)
     }
 }

@@ -76,7 +76,7 @@ impl Source {
     }
 
     /// Fails if the source is too old for the requests that copy records.
-    pub(crate) async fn check_versions(&self) -> Result<(), SourceError> {
+    pub async fn check_versions(&self) -> Result<(), SourceError> {
         let attempt = |at| async move {
             let connection = self.connect(&at).await?;
             let client = &connection.client;

@@ -10,6 +10,7 @@
 //! | `error.rs` | turns failures into sentences |
 //! | `fetch.rs`, `session.rs` | records, and the fetch session |
 //! | `hidden.rs` | finds out whether the user may describe all topics and groups |
+//! | `settings.rs` | translates a source topic's settings into those of its mirror |
 //! | `standby.rs` | what only a Quire source can tell |
 //! | `metadata.rs`, `offsets.rs`, `groups.rs`, `subscriptions.rs`, `describe.rs` | the other requests |
 
@@ -23,6 +24,7 @@ mod metadata;
 mod offsets;
 mod pool;
 mod session;
+pub mod settings;
 mod standby;
 mod subscriptions;
 #[cfg(test)]
@@ -40,11 +42,11 @@ pub use describe::{SourceAcl, SourceQuota, SourceTopicSettings};
 pub use error::{SourceError, explain};
 pub use fetch::{FetchLimits, FetchResult, Fetched};
 pub use groups::{GroupOffset, SourceGroup, SourceGroups};
-pub(crate) use hidden::Hidden;
+pub use hidden::Hidden;
 pub use hidden::PROBE_NAME;
 pub use metadata::{SourceLeader, SourceMetadata, SourcePartition, SourceTopic};
 pub use offsets::OffsetSpec;
-pub(crate) use standby::{GroupNotes, PointResponse};
+pub use standby::{GroupNotes, PointResponse};
 pub use subscriptions::Subscription;
 
 /// The error of a partition, topic or group that a response omits, or gives an impossible value.

@@ -14,7 +14,7 @@ use quire_protocol::topic_config::{
     self, KEY_INDEX, Setting, TIMESTAMP_DIFFERENCE_MAX, TIMESTAMP_LIMITS, find_noted, kafka,
 };
 
-use super::source::SourceTopicSettings;
+use super::SourceTopicSettings;
 
 const RETENTION_MS: &str = "retention.ms";
 const LAG_MAX: &str = "max.compaction.lag.ms";
@@ -93,7 +93,7 @@ fn effective_timestamp_limit(source: &BTreeMap<String, String>, name: &str) -> i
 /// Concludes from a topic's effective settings how the source keeps its logs.
 ///
 /// Only Apache Kafka's own settings prove that a log has no tiered part, because other products name theirs differently, or hide them.
-pub(super) fn describe_source_log(source: &BTreeMap<String, String>) -> SourceLog {
+pub fn describe_source_log(source: &BTreeMap<String, String>) -> SourceLog {
     let is_kafkas = |name: &String| {
         kafka::values(name).is_some() || name.starts_with("remote.") || name.starts_with("local.")
     };
@@ -106,7 +106,7 @@ pub(super) fn describe_source_log(source: &BTreeMap<String, String>) -> SourceLo
 
 impl CopiedSettings {
     /// Returns the settings that were not set on the source's topic.
-    pub(super) fn inherited(&self, source: &SourceTopicSettings) -> BTreeSet<String> {
+    pub fn inherited(&self, source: &SourceTopicSettings) -> BTreeSet<String> {
         self.settings.keys().filter(|name| !source.own.contains(*name)).cloned().collect_set()
     }
 

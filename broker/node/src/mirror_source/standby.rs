@@ -17,35 +17,35 @@ use quire_protocol::{CollectBTree, ErrorCode, Timestamp, TopicId};
 use super::{Connection, ResponseError, Source, SourceError};
 
 /// A source's response with a restore point.
-pub(crate) struct PointResponse {
-    pub(crate) point: SourcePoint,
+pub struct PointResponse {
+    pub point: SourcePoint,
     /// The topics in its links that were not requested.
-    pub(crate) linked_topics: BTreeMap<String, TopicId>,
+    pub linked_topics: BTreeMap<String, TopicId>,
     /// Whether hidden groups have offsets in its topics; `None` if the source does not say.
-    pub(crate) has_hidden_groups: Option<bool>,
+    pub has_hidden_groups: Option<bool>,
     /// The point's encoded size.
-    pub(crate) bytes: usize,
+    pub bytes: usize,
 }
 
 /// The facts about a group's settings that Kafka's protocol does not describe. Both are empty if the source does not say.
 #[derive(Default)]
-pub(crate) struct GroupNotes {
+pub struct GroupNotes {
     /// The user who has the group's records copied into dead letters.
-    pub(crate) copy_user: String,
+    pub copy_user: String,
     /// The settings that the group got when it was created, and that no user has changed since.
-    pub(crate) automatic: BTreeSet<String>,
+    pub automatic: BTreeSet<String>,
 }
 
 impl Connection {
     /// Whether the broker is Quire's.
-    pub(crate) fn is_quire(&self) -> bool {
+    pub fn is_quire(&self) -> bool {
         self.client.version::<StandbyMessage>().is_ok()
     }
 }
 
 impl Source {
     /// Returns a restore point of these topics that begins after the call.
-    pub(crate) async fn restore_point(&self, topics: &[TopicId]) -> Result<PointResponse, SourceError> {
+    pub async fn restore_point(&self, topics: &[TopicId]) -> Result<PointResponse, SourceError> {
         let response = self.ask(Body::RestorePoint(encode_ids(topics))).await?;
         *lock(&self.has_hidden_groups) = response.has_hidden_groups;
         let sent = response.restore_point.unwrap_or_default();
@@ -64,7 +64,7 @@ impl Source {
     }
 
     /// Reports the topics that this cluster copies to the source. Returns the source's cluster id and report; `None` from Kafka.
-    pub(crate) async fn topic_report(
+    pub async fn topic_report(
         &self,
         own_id: &str,
         copied: &[TopicId],
@@ -104,11 +104,11 @@ impl Source {
     }
 
     /// Returns how far the source had copied those of these topics that are or were mirrors.
-    pub(crate) async fn promotions(&self, topics: &[TopicId]) -> Result<Vec<Promotion>, SourceError> {
+    pub async fn promotions(&self, topics: &[TopicId]) -> Result<Vec<Promotion>, SourceError> {
         Ok(self.ask(Body::Promotions(encode_ids(topics))).await?.promotions)
     }
 
-    pub(crate) async fn group_notes(&self, group: &str) -> Result<GroupNotes, SourceError> {
+    pub async fn group_notes(&self, group: &str) -> Result<GroupNotes, SourceError> {
         match self.ask(Body::CopyUser(group.to_owned())).await {
             Err(error) if error.code() == Some(ResponseError::UnsupportedVersion) => {
                 Ok(GroupNotes::default())

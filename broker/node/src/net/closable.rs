@@ -16,7 +16,7 @@ use quire_protocol::sync::lock;
 
 /// Owns a socket. Its address is free as soon as this is dropped.
 #[derive(Debug)]
-pub(crate) struct SocketGuard(Arc<ClosableSocket>);
+pub struct SocketGuard(Arc<ClosableSocket>);
 
 #[derive(Debug)]
 struct ClosableSocket {

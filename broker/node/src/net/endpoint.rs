@@ -23,7 +23,7 @@ use quire_protocol::ErrorCode;
 const ACCEPT_BACKLOG: i32 = 4096;
 
 /// Opens a server endpoint, which works until the guard is dropped. Each connection gets its transport configuration from [`accept`].
-pub(crate) fn open(
+pub fn open(
     listen: SocketAddr,
     server: ServerConfig,
     reset_key: ResetKey,
@@ -34,7 +34,7 @@ pub(crate) fn open(
 }
 
 /// Like [`open`], on a socket that is bound already.
-pub(crate) fn open_guarded(
+pub fn open_guarded(
     socket: Socket,
     server: ServerConfig,
     reset_key: ResetKey,
@@ -43,24 +43,20 @@ pub(crate) fn open_guarded(
     Ok((open_on_socket(guard.socket(), Some(server), reset_key)?, guard))
 }
 
-pub(crate) fn open_client(from: IpAddr, reset_key: ResetKey, sockets: &Sockets) -> io::Result<Endpoint> {
+pub fn open_client(from: IpAddr, reset_key: ResetKey, sockets: &Sockets) -> io::Result<Endpoint> {
     let socket = bind(SocketAddr::new(from, 0), sockets)?;
     open_on_socket(socket, None, reset_key)
 }
 
 /// Starts the handshake of a connection with this transport configuration.
-pub(crate) fn accept(
-    incoming: Incoming,
-    server: &ServerConfig,
-    transport: TransportConfig,
-) -> Option<Connecting> {
+pub fn accept(incoming: Incoming, server: &ServerConfig, transport: TransportConfig) -> Option<Connecting> {
     let mut server = server.clone();
     server.transport_config(Arc::new(transport));
     incoming.accept_with(Arc::new(server)).ok()
 }
 
 /// Returns a server configuration that limits concurrent handshakes and their memory.
-pub(crate) fn server_config(tls: Arc<QuicServerConfig>) -> ServerConfig {
+pub fn server_config(tls: Arc<QuicServerConfig>) -> ServerConfig {
     let mut server = ServerConfig::with_crypto(tls);
     server
         .max_incoming(limits::HANDSHAKES_MAX)
@@ -91,13 +87,13 @@ fn bind(address: SocketAddr, sockets: &Sockets) -> io::Result<Arc<dyn AsyncUdpSo
     }
 }
 
-pub(crate) fn udp_socket(listen: SocketAddr) -> io::Result<Socket> {
+pub fn udp_socket(listen: SocketAddr) -> io::Result<Socket> {
     let socket = unbound_udp_socket(listen)?;
     socket.bind(&listen.into())?;
     Ok(socket)
 }
 
-pub(crate) fn unbound_udp_socket(listen: SocketAddr) -> io::Result<Socket> {
+pub fn unbound_udp_socket(listen: SocketAddr) -> io::Result<Socket> {
     let socket = Socket::new(Domain::for_address(listen), Type::DGRAM, Some(Protocol::UDP))?;
     enlarge_buffers(&socket);
     // Systems differ in their default, and some have no dual-stack sockets.
@@ -111,7 +107,7 @@ pub(crate) fn unbound_udp_socket(listen: SocketAddr) -> io::Result<Socket> {
 }
 
 /// Listens for TCP on the address of a UDP socket, and serves the same address families.
-pub(crate) fn listen_tcp(address: SocketAddr) -> io::Result<TcpListener> {
+pub fn listen_tcp(address: SocketAddr) -> io::Result<TcpListener> {
     let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
     if address.is_ipv6() {
         // The UDP socket has logged the failure.
@@ -156,14 +152,14 @@ fn buffer_warning(send: usize, receive: usize, has_warned: &AtomicBool) -> Optio
     })
 }
 
-pub(crate) fn transport_config(peer: SocketAddr) -> TransportConfig {
+pub fn transport_config(peer: SocketAddr) -> TransportConfig {
     let mut transport = quire_transport::transport(peer.ip());
     transport.max_concurrent_bidi_streams(VarInt::from_u32(limits::STREAMS_BEFORE_HELLO));
     transport
 }
 
 /// Converts an error code to a QUIC close code; 0 is a normal close.
-pub(crate) fn close_code(code: ErrorCode) -> VarInt {
+pub fn close_code(code: ErrorCode) -> VarInt {
     VarInt::from_u32(code.number().into())
 }
 

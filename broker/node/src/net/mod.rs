@@ -1,7 +1,7 @@
 //! Sockets, and the QUIC endpoints on them.
 
-pub(crate) mod closable;
-pub(crate) mod endpoint;
-pub(crate) mod reset;
+pub mod closable;
+pub mod endpoint;
+pub mod reset;
 
-pub(crate) use quire_transport::sockets;
+pub use quire_transport::sockets;

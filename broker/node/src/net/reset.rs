@@ -13,10 +13,10 @@ const CONNECTION_ID_LEN: usize = 8;
 
 /// The key from which stateless reset tokens are derived.
 #[derive(Clone, PartialEq, Eq)]
-pub(crate) struct ResetKey(pub(crate) [u8; ResetKey::LEN]);
+pub struct ResetKey(pub [u8; ResetKey::LEN]);
 
 impl ResetKey {
-    pub(crate) const LEN: usize = blake3::KEY_LEN;
+    pub const LEN: usize = blake3::KEY_LEN;
 }
 
 impl std::fmt::Debug for ResetKey {

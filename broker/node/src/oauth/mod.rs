@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use crate::config::{Config, KeySource, OAuthConfig};
 use keys::KeySet;
-pub(crate) use token::{TokenError, VerifiedToken};
+pub use token::{TokenError, VerifiedToken};
 
 /// The shortest time between the starts of two loads.
 const LOAD_PAUSE: Duration = Duration::from_secs(3);
@@ -54,7 +54,7 @@ pub async fn check_issuer(config: Config) -> Result<Vec<String>, String> {
 }
 
 /// Verifies the tokens of one issuer.
-pub(crate) struct Issuer {
+pub struct Issuer {
     config: OAuthConfig,
     loaded: watch::Sender<LoadedKeys>,
     load_wanted: Notify,
@@ -70,17 +70,17 @@ struct LoadedKeys {
 
 impl Issuer {
     /// The issuer has no keys until [`Issuer::refresh_keys`] runs.
-    pub(crate) fn new(config: OAuthConfig) -> Arc<Issuer> {
+    pub fn new(config: OAuthConfig) -> Arc<Issuer> {
         Arc::new(Issuer { config, loaded: watch::Sender::default(), load_wanted: Notify::new() })
     }
 
     /// Loads the keys from their configured location, forever.
-    pub(crate) async fn refresh_keys(self: Arc<Issuer>) {
+    pub async fn refresh_keys(self: Arc<Issuer>) {
         self.refresh_keys_with(|| source::load(&self.config)).await;
     }
 
     /// A token with an unknown key waits for the next load, because Kafka's clients give up after a failed login.
-    pub(crate) async fn verify(
+    pub async fn verify(
         &self,
         token: &str,
         now: impl Fn() -> Timestamp,

@@ -20,16 +20,16 @@ const MALFORMED: TokenError =
 
 /// The facts of a valid token.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct VerifiedToken {
-    pub(crate) principal: String,
-    pub(crate) expires_at: Timestamp,
+pub struct VerifiedToken {
+    pub principal: String,
+    pub expires_at: Timestamp,
     /// The expiry plus the leeway.
-    pub(crate) accepted_until: Timestamp,
+    pub accepted_until: Timestamp,
 }
 
 /// Why a token was not accepted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum TokenError {
+pub enum TokenError {
     /// No known key verifies the signature.
     UnknownKey,
     /// The token names a key that the issuer publishes and the broker cannot use.

@@ -14,7 +14,7 @@ use rcgen::{
 use super::parsed::{CertificateInfo, SERIAL_WITH_SERIES_LEN};
 
 pub(crate) const AUTHORITY_LIFETIME: Duration = Duration::from_secs(3650 * 24 * 3600);
-pub(crate) const LEAF_LIFETIME: Duration = Duration::from_secs(365 * 24 * 3600);
+pub const LEAF_LIFETIME: Duration = Duration::from_secs(365 * 24 * 3600);
 /// How long after its expiry a client certificate can still be exchanged for a new one.
 pub(crate) const RENEWAL_GRACE: Duration = LEAF_LIFETIME;
 /// How far certificates are backdated, for peers whose clock is behind.
@@ -23,48 +23,48 @@ const BACKDATE_MARGIN: Duration = Duration::from_secs(24 * 3600);
 const PLAUSIBLE_TIME_MIN: Duration = Duration::from_secs(1_767_225_600);
 
 /// A certificate authority with its private key.
-pub(crate) struct Authority {
-    pub(crate) pem: String,
-    pub(crate) name: String,
+pub struct Authority {
+    pub pem: String,
+    pub name: String,
     issuer: Issuer<'static, KeyPair>,
 }
 
 /// The subject of a certificate, and its permitted key usages.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Subject {
+pub struct Subject {
     /// The common name.
-    pub(crate) principal: String,
+    pub principal: String,
     /// Host names and addresses.
-    pub(crate) names: Vec<String>,
-    pub(crate) usages: Vec<ExtendedKeyUsagePurpose>,
-    pub(crate) series: Series,
+    pub names: Vec<String>,
+    pub usages: Vec<ExtendedKeyUsagePurpose>,
+    pub series: Series,
 }
 
 /// The certificate and key do not form a usable authority.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
-pub(crate) struct UnusableAuthority(pub(crate) &'static str);
+pub struct UnusableAuthority(pub &'static str);
 
 /// A public key to be certified: a point of P-256, uncompressed.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct PublicKey([u8; PublicKey::LEN]);
+pub struct PublicKey([u8; PublicKey::LEN]);
 
 impl PublicKey {
-    pub(crate) const LEN: usize = 65;
+    pub const LEN: usize = 65;
     /// The first byte of an uncompressed point.
     const UNCOMPRESSED_TAG: u8 = 4;
 
-    pub(crate) fn from_bytes(bytes: &[u8]) -> Option<PublicKey> {
+    pub fn from_bytes(bytes: &[u8]) -> Option<PublicKey> {
         let point = <[u8; PublicKey::LEN]>::try_from(bytes).ok()?;
         (point[0] == PublicKey::UNCOMPRESSED_TAG).then_some(PublicKey(point))
     }
 
     /// Returns the public half of a key from [`new_key`].
-    pub(crate) fn of(key: &KeyPair) -> PublicKey {
+    pub fn of(key: &KeyPair) -> PublicKey {
         PublicKey::from_bytes(key.der_bytes()).expect("keys are made on P-256")
     }
 
-    pub(crate) fn as_bytes(&self) -> &[u8] {
+    pub fn as_bytes(&self) -> &[u8] {
         &self.0
     }
 }
@@ -80,12 +80,12 @@ impl PublicKeyData for PublicKey {
 }
 
 /// Generates a P-256 key.
-pub(crate) fn new_key() -> Result<KeyPair, rcgen::Error> {
+pub fn new_key() -> Result<KeyPair, rcgen::Error> {
     KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
 }
 
 impl Authority {
-    pub(crate) fn create() -> Result<Authority, rcgen::Error> {
+    pub fn create() -> Result<Authority, rcgen::Error> {
         let name = format!("{AUTHORITY_NAME} {}", hex(&random::<4>()));
         let key = new_key()?;
         let params = authority_params(&name);
@@ -94,7 +94,7 @@ impl Authority {
     }
 
     /// An expired authority still signs, so that a cluster that was down for years can start and replace it.
-    pub(crate) fn from_pem(pem: String, key_pem: &str) -> Result<Authority, UnusableAuthority> {
+    pub fn from_pem(pem: String, key_pem: &str) -> Result<Authority, UnusableAuthority> {
         let key = KeyPair::from_pem(key_pem).map_err(|_| UnusableAuthority("has a damaged key"))?;
         let parsed = CertificateInfo::from_pem(&pem).ok_or(UnusableAuthority("is damaged"))?;
         if parsed.public_key != key.der_bytes() {
@@ -104,18 +104,18 @@ impl Authority {
         Ok(Authority { issuer: Issuer::new(authority_params(&name), key), pem, name })
     }
 
-    pub(crate) fn key_pem(&self) -> String {
+    pub fn key_pem(&self) -> String {
         self.issuer.key().serialize_pem()
     }
 
     /// Signs a certificate for `key`, and returns it as PEM.
-    pub(crate) fn sign(&self, subject: &Subject, key: &impl PublicKeyData) -> Result<String, rcgen::Error> {
+    pub fn sign(&self, subject: &Subject, key: &impl PublicKeyData) -> Result<String, rcgen::Error> {
         Ok(subject.params()?.signed_by(key, &self.issuer)?.pem())
     }
 }
 
 impl Subject {
-    pub(crate) fn client(principal: &str, series: Series) -> Subject {
+    pub fn client(principal: &str, series: Series) -> Subject {
         Subject {
             principal: principal.to_owned(),
             names: Vec::new(),
@@ -165,7 +165,7 @@ impl Subject {
 }
 
 /// Returns the raw wall clock, which TLS checks certificates against.
-pub(crate) fn now() -> Timestamp {
+pub fn now() -> Timestamp {
     Timestamp(SystemTime::UNIX_EPOCH.elapsed().map_or(0, |since| since.as_millis() as i64))
 }
 

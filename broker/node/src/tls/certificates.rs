@@ -15,13 +15,13 @@ use super::folder::{FileKind, Folder};
 use crate::net::reset::ResetKey;
 
 /// The principal of the administrator certificate that is created with the authority.
-pub(crate) const ADMINISTRATOR: &str = "admin";
+pub const ADMINISTRATOR: &str = "admin";
 
 /// A certificate and its key, as PEM.
 #[derive(Debug, Clone)]
-pub(crate) struct Identity {
-    pub(crate) certificate_pem: String,
-    pub(crate) key_pem: String,
+pub struct Identity {
+    pub certificate_pem: String,
+    pub key_pem: String,
 }
 
 /// The certificates could not be read or created.
@@ -66,7 +66,7 @@ pub(super) fn ensure_authority(folder: &mut Folder<'_>) -> Result<Authority, Cer
     }
 }
 
-pub(crate) fn admin_subject() -> Subject {
+pub fn admin_subject() -> Subject {
     Subject::client(ADMINISTRATOR, Series::default())
 }
 

@@ -24,17 +24,17 @@ use super::trust::Trust;
 use super::verifier::Verifier;
 
 /// The principal of clients without a certificate.
-pub(crate) const ANONYMOUS: &str = "anonymous";
+pub const ANONYMOUS: &str = "anonymous";
 
 /// The TLS configurations of the port for native clients.
-pub(crate) struct ServerConfigs {
-    pub(crate) quic: Arc<QuicServerConfig>,
+pub struct ServerConfigs {
+    pub quic: Arc<QuicServerConfig>,
     /// It serves no joining brokers.
-    pub(crate) tcp: Arc<rustls::ServerConfig>,
+    pub tcp: Arc<rustls::ServerConfig>,
 }
 
 /// Returns the server configs for client connections. Each handshake presents the current `certificate`.
-pub(crate) fn server_configs(
+pub fn server_configs(
     trust: Arc<Trust>,
     certificate: Arc<BrokerCertificate>,
 ) -> Result<ServerConfigs, TlsError> {
@@ -42,7 +42,7 @@ pub(crate) fn server_configs(
 }
 
 /// Returns the server configs for one connection. If they refuse the client's certificate, `refusal` has the cause.
-pub(crate) fn connection_configs(tls: &Tls, refusal: &RefusalSlot) -> ServerConfigs {
+pub fn connection_configs(tls: &Tls, refusal: &RefusalSlot) -> ServerConfigs {
     build_configs(Arc::clone(&tls.trust), Arc::clone(&tls.certificate), Some(Arc::clone(refusal)))
         .expect("the broker built the same configuration at its start")
 }
@@ -69,7 +69,7 @@ fn build_configs(
 }
 
 /// Returns whether the peer is a broker that wants to join the cluster.
-pub(crate) fn is_joining(connection: &quinn::Connection) -> bool {
+pub fn is_joining(connection: &quinn::Connection) -> bool {
     let data = connection.handshake_data().and_then(|data| data.downcast::<HandshakeData>().ok());
     data.and_then(|data| data.protocol).is_some_and(|protocol| protocol == ALPN_JOIN)
 }
@@ -105,17 +105,17 @@ impl ResolvesServerCert for CertificateResolver {
 
 /// The broker's certificate from the cluster's authority. It can be replaced while the broker runs.
 #[derive(Debug)]
-pub(crate) struct BrokerCertificate {
+pub struct BrokerCertificate {
     current: ArcSwap<CertifiedKey>,
 }
 
 impl BrokerCertificate {
-    pub(crate) fn new(identity: &Identity, authority_pem: &str) -> Result<BrokerCertificate, TlsError> {
+    pub fn new(identity: &Identity, authority_pem: &str) -> Result<BrokerCertificate, TlsError> {
         Ok(BrokerCertificate { current: ArcSwap::from_pointee(certified_key(identity, authority_pem)?) })
     }
 
     /// Replaces the certificate for new connections.
-    pub(crate) fn replace(&self, identity: &Identity, authority_pem: &str) -> Result<(), TlsError> {
+    pub fn replace(&self, identity: &Identity, authority_pem: &str) -> Result<(), TlsError> {
         self.current.store(Arc::new(certified_key(identity, authority_pem)?));
         Ok(())
     }

@@ -10,7 +10,7 @@ const OVERDUE_LIFETIME_DIVISOR: i64 = 10;
 
 /// The purpose of a certificate at a broker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum CertificateRole {
+pub enum CertificateRole {
     /// The broker's certificate from the cluster's authority, or the first certificate in `tls.certificate`.
     Broker,
     /// A further certificate of the chain in `tls.certificate`.
@@ -22,24 +22,24 @@ pub(crate) enum CertificateRole {
 }
 
 #[derive(Debug, Clone)]
-pub(crate) struct Expiry {
-    pub(crate) role: CertificateRole,
-    pub(crate) subject: String,
-    pub(crate) expires_at: Timestamp,
+pub struct Expiry {
+    pub role: CertificateRole,
+    pub subject: String,
+    pub expires_at: Timestamp,
     /// When warnings start.
-    pub(crate) overdue_at: Timestamp,
+    pub overdue_at: Timestamp,
 }
 
 /// The expiries of all certificates of a broker.
 #[derive(Debug)]
-pub(crate) struct Expiries(pub(super) Vec<Expiry>);
+pub struct Expiries(pub Vec<Expiry>);
 
 impl CertificateRole {
-    pub(crate) const ALL: [CertificateRole; 4] =
+    pub const ALL: [CertificateRole; 4] =
         [Self::Broker, Self::Issuer, Self::ClientAuthority, Self::Authority];
 
     /// The value of the metrics' label `certificate`.
-    pub(crate) fn label(self) -> &'static str {
+    pub fn label(self) -> &'static str {
         match self {
             CertificateRole::Broker => "broker",
             CertificateRole::Issuer => "issuer",
@@ -50,7 +50,7 @@ impl CertificateRole {
 }
 
 impl Expiry {
-    pub(super) fn new(role: CertificateRole, certificate: &CertificateInfo) -> Expiry {
+    pub fn new(role: CertificateRole, certificate: &CertificateInfo) -> Expiry {
         let CertificateInfo { valid_from, expires_at, .. } = *certificate;
         let share_ms = (expires_at.0 - valid_from.0).max(0) / OVERDUE_LIFETIME_DIVISOR;
         let warning_ms = share_ms.min(limits::CERTIFICATE_WARNING_TIME.as_millis() as i64);
@@ -77,17 +77,17 @@ impl Expiry {
 
 impl Expiries {
     /// Returns when the first certificate with this role expires.
-    pub(crate) fn expires_at(&self, role: CertificateRole) -> Option<Timestamp> {
+    pub fn expires_at(&self, role: CertificateRole) -> Option<Timestamp> {
         self.with_role(role).map(|expiry| expiry.expires_at).min()
     }
 
     /// Returns when the first certificate with this role becomes overdue.
-    pub(crate) fn overdue_at(&self, role: CertificateRole) -> Option<Timestamp> {
+    pub fn overdue_at(&self, role: CertificateRole) -> Option<Timestamp> {
         self.with_role(role).map(|expiry| expiry.overdue_at).min()
     }
 
     /// Returns the overdue certificate with this role that expires first.
-    pub(crate) fn find_overdue(&self, role: CertificateRole, now: Timestamp) -> Option<&Expiry> {
+    pub fn find_overdue(&self, role: CertificateRole, now: Timestamp) -> Option<&Expiry> {
         self.with_role(role).filter(|expiry| expiry.overdue_at <= now).min_by_key(|expiry| expiry.expires_at)
     }
 

@@ -49,22 +49,22 @@ pub enum PrincipalRule {
 
 /// The loaded contents of the [`ExternalTls`] files.
 #[derive(Debug, Default)]
-pub(crate) struct External {
+pub struct External {
     identity: Option<Arc<CertifiedKey>>,
     /// The issuers in the identity's file. New client profiles trust them.
-    pub(crate) issuers_pem: String,
+    pub issuers_pem: String,
     /// The roots among them that are not part of the chain. Clients learn them before a certificate of theirs is presented.
-    pub(crate) next_roots_pem: String,
+    pub next_roots_pem: String,
     pub(super) client_issuers: Option<Issuers>,
     /// Covers the chain that is presented, and the client authorities.
-    pub(super) expiries: Vec<Expiry>,
+    pub expiries: Vec<Expiry>,
     principal: PrincipalRule,
     mapping_rules: Option<MappingRules>,
 }
 
 impl External {
     /// Loads the files. No error quotes one, because any of them may hold a key. Blocking.
-    pub(crate) fn load(files: &ExternalTls) -> Result<External, CertificatesError> {
+    pub fn load(files: &ExternalTls) -> Result<External, CertificatesError> {
         let mut external = External { principal: files.principal, ..External::default() };
         if !files.principal_mapping_rules.is_empty() {
             let invalid =
@@ -104,7 +104,7 @@ impl External {
     }
 
     /// Returns the reasons why clients would not get the certificate, or would refuse it. `names` are the broker's. Blocking.
-    pub(crate) fn list_warnings(&self, names: &[String], now: Timestamp) -> Vec<String> {
+    pub fn list_warnings(&self, names: &[String], now: Timestamp) -> Vec<String> {
         let Some((identity, leaf)) = self.identity.as_ref().zip(self.certificate()) else {
             return Vec::new();
         };
@@ -153,7 +153,7 @@ impl External {
     }
 
     /// Returns a warning if the certificate comes from an authority that the file did not have `before`.
-    pub(crate) fn check_authority_is_known(&self, before: &External) -> Option<String> {
+    pub fn check_authority_is_known(&self, before: &External) -> Option<String> {
         let chain = Bundle::from_der(&self.identity.as_ref()?.cert);
         if before.issuers_pem.is_empty() || chain.has_issuer_in(&Bundle::from_pem(&before.issuers_pem)) {
             return None;
@@ -167,11 +167,11 @@ impl External {
     }
 
     /// Returns whether `self` and `other` present the same certificate chain to clients.
-    pub(crate) fn has_same_chain(&self, other: &External) -> bool {
+    pub fn has_same_chain(&self, other: &External) -> bool {
         self.identity.as_ref().map(|it| &it.cert) == other.identity.as_ref().map(|it| &it.cert)
     }
 
-    pub(crate) fn certificate(&self) -> Option<CertificateInfo> {
+    pub fn certificate(&self) -> Option<CertificateInfo> {
         CertificateInfo::from_der(self.identity.as_ref()?.cert.first()?)
     }
 
@@ -192,7 +192,7 @@ impl External {
         is_named.then(|| Arc::clone(identity))
     }
 
-    pub(super) fn principal(&self, certificate: &CertificateInfo) -> Option<String> {
+    pub fn principal(&self, certificate: &CertificateInfo) -> Option<String> {
         if let Some(rules) = &self.mapping_rules {
             return rules.apply(&certificate.subject);
         }

@@ -30,13 +30,13 @@ pub enum TlsError {
 }
 
 #[derive(Debug)]
-pub(super) struct Issuers {
-    pub(super) roots: Arc<RootCertStore>,
-    pub(super) verifier: Arc<dyn ClientCertVerifier>,
+pub struct Issuers {
+    pub roots: Arc<RootCertStore>,
+    pub verifier: Arc<dyn ClientCertVerifier>,
 }
 
 impl Issuers {
-    pub(super) fn new(pem: &str) -> Result<Issuers, TlsError> {
+    pub fn new(pem: &str) -> Result<Issuers, TlsError> {
         let mut roots = RootCertStore::empty();
         for certificate in CertificateDer::pem_slice_iter(pem.as_bytes()) {
             roots.add(certificate?)?;
@@ -48,6 +48,6 @@ impl Issuers {
 }
 
 /// Returns the crypto provider, with the fastest cipher suite first: AES-128-GCM.
-pub(crate) fn provider() -> Arc<CryptoProvider> {
+pub fn provider() -> Arc<CryptoProvider> {
     Arc::new(quire_transport::provider())
 }

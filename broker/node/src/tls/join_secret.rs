@@ -9,11 +9,11 @@ use quinn::Connection;
 
 /// The key that is derived from the secret.
 #[derive(Clone, PartialEq, Eq)]
-pub(crate) struct JoinSecret([u8; 32]);
+pub struct JoinSecret([u8; 32]);
 
 /// The side that sends a proof. The two proofs differ, so that one side cannot echo the other's.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Prover {
+pub enum Prover {
     Client,
     Server,
 }
@@ -23,7 +23,7 @@ impl JoinSecret {
     pub(crate) const CHARACTERS_MIN: usize = 32;
 
     /// Ignores surrounding white space. `None` if the text is too short.
-    pub(crate) fn new(text: &str) -> Option<JoinSecret> {
+    pub fn new(text: &str) -> Option<JoinSecret> {
         let text = text.trim();
         (text.chars().count() >= JoinSecret::CHARACTERS_MIN).then(|| {
             JoinSecret(blake3::derive_key("quire 2026-12-26 secret of the members", text.as_bytes()))
@@ -31,7 +31,7 @@ impl JoinSecret {
     }
 
     /// Computes the proof for an established connection.
-    pub(crate) fn prove(&self, prover: Prover, connection: &Connection) -> blake3::Hash {
+    pub fn prove(&self, prover: Prover, connection: &Connection) -> blake3::Hash {
         let context: &[u8] = match prover {
             Prover::Client => b"client",
             Prover::Server => b"server",
@@ -44,13 +44,13 @@ impl JoinSecret {
     }
 
     /// Checks a proof in constant time.
-    pub(crate) fn verify(&self, prover: Prover, connection: &Connection, proof: &[u8]) -> bool {
+    pub fn verify(&self, prover: Prover, connection: &Connection, proof: &[u8]) -> bool {
         self.prove(prover, connection) == *proof
     }
 
     /// Returns the hash that identifies one join attempt in the metadata. No join token has this hash, so the
     /// nonce alone admits no broker.
-    pub(crate) fn token_hash(&self, nonce: &[u8]) -> [u8; 32] {
+    pub fn token_hash(&self, nonce: &[u8]) -> [u8; 32] {
         let key = blake3::derive_key("quire 2026-12-26 attempt of a member to join", &self.0);
         *blake3::keyed_hash(&key, nonce).as_bytes()
     }

@@ -27,26 +27,26 @@ use crate::net::reset::ResetKey;
 
 /// The certificates and keys of a cluster member.
 #[derive(Debug, Clone)]
-pub(crate) struct BrokerCredentials {
-    pub(crate) authority_pem: String,
-    pub(crate) broker: Identity,
-    pub(crate) client: Identity,
-    pub(crate) reset_key: ResetKey,
+pub struct BrokerCredentials {
+    pub authority_pem: String,
+    pub broker: Identity,
+    pub client: Identity,
+    pub reset_key: ResetKey,
     /// Decrypts the certificate authority in the metadata.
-    pub(crate) seal_key: Option<SealKey>,
+    pub seal_key: Option<SealKey>,
     /// The authority's private key, until the metadata stores it.
-    pub(crate) authority_key_pem: Option<String>,
+    pub authority_key_pem: Option<String>,
 }
 
 /// The public keys for which a joining broker requests certificates.
-pub(crate) struct JoiningKeys {
-    pub(crate) broker: PublicKey,
-    pub(crate) client: PublicKey,
+pub struct JoiningKeys {
+    pub broker: PublicKey,
+    pub client: PublicKey,
 }
 
 /// Whether clients may already trust an authority that a founding broker finds on disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum ExistingAuthority {
+pub enum ExistingAuthority {
     /// An interrupted start left it, so it may be replaced.
     Unused,
     /// Clients trust it, and could not connect if it were replaced.
@@ -54,7 +54,7 @@ pub(crate) enum ExistingAuthority {
 }
 
 /// Creates the missing certificates and keys of a cluster's first broker. Safe to repeat after a crash.
-pub(crate) fn create_for_founder(
+pub fn create_for_founder(
     dir: &Path,
     broker: BrokerId,
     names: &[String],
@@ -77,7 +77,7 @@ pub(crate) fn create_for_founder(
 }
 
 /// Returns the keys to join with. Missing ones are created and synced first.
-pub(crate) fn joining_keys(dir: &Path) -> Result<JoiningKeys, CertificatesError> {
+pub fn joining_keys(dir: &Path) -> Result<JoiningKeys, CertificatesError> {
     let mut folder = Folder::open(dir)?;
     let keys = JoiningKeys {
         broker: joining_key(&mut folder, "broker.key")?,
@@ -98,16 +98,16 @@ fn joining_key(folder: &mut Folder<'_>, file: &str) -> Result<PublicKey, Certifi
 
 /// The certificates that a joining broker received from the cluster.
 #[derive(Debug)]
-pub(crate) struct IssuedCertificates<'a> {
-    pub(crate) authority_pem: &'a str,
-    pub(crate) broker_certificate_pem: &'a str,
-    pub(crate) client_certificate_pem: &'a str,
+pub struct IssuedCertificates<'a> {
+    pub authority_pem: &'a str,
+    pub broker_certificate_pem: &'a str,
+    pub client_certificate_pem: &'a str,
     /// The key that decrypts the certificate authority in the metadata; empty if the cluster sent none.
-    pub(crate) seal_key: &'a [u8],
+    pub seal_key: &'a [u8],
 }
 
 /// Stores the received certificates beside their keys.
-pub(crate) fn store_issued(dir: &Path, joined: &IssuedCertificates<'_>) -> Result<(), CertificatesError> {
+pub fn store_issued(dir: &Path, joined: &IssuedCertificates<'_>) -> Result<(), CertificatesError> {
     let mut folder = Folder::open(dir)?;
     if !joined.seal_key.is_empty() {
         folder.replace("seal.key", format!("{}\n", hex(joined.seal_key)), FileKind::Key);
@@ -119,7 +119,7 @@ pub(crate) fn store_issued(dir: &Path, joined: &IssuedCertificates<'_>) -> Resul
 }
 
 /// Reads the certificates and keys. Fails if an irreplaceable file is missing; the broker must then rejoin.
-pub(crate) fn open(dir: &Path, passphrase: Option<&str>) -> Result<BrokerCredentials, CertificatesError> {
+pub fn open(dir: &Path, passphrase: Option<&str>) -> Result<BrokerCredentials, CertificatesError> {
     let mut folder = Folder::open(dir)?;
     let read =
         |name: &str| folder.read(name)?.ok_or_else(|| CertificatesError::Missing { path: folder.path(name) });
@@ -146,12 +146,12 @@ pub(crate) fn open(dir: &Path, passphrase: Option<&str>) -> Result<BrokerCredent
 }
 
 /// Deletes the authority's key file, once the metadata stores the key encrypted.
-pub(crate) fn delete_authority_key(dir: &Path) -> Result<(), CertificatesError> {
+pub fn delete_authority_key(dir: &Path) -> Result<(), CertificatesError> {
     Folder::open(dir)?.remove("authority.key")
 }
 
 /// Stores the files that differ between `before` and `now`.
-pub(crate) fn store_renewed(
+pub fn store_renewed(
     dir: &Path,
     before: &BrokerCredentials,
     now: &BrokerCredentials,

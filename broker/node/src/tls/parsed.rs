@@ -17,21 +17,21 @@ pub(super) const SERIAL_WITH_SERIES_LEN: usize = 20;
 
 /// The fields of a certificate that brokers use.
 #[derive(Debug, Clone)]
-pub(crate) struct CertificateInfo {
+pub struct CertificateInfo {
     /// In the form of RFC 2253.
-    pub(crate) subject: String,
+    pub subject: String,
     /// The most specific one.
     pub(crate) common_name: Option<String>,
     /// The common name of the issuing authority.
-    pub(crate) issuer: String,
+    pub issuer: String,
     /// Host names and addresses.
-    pub(crate) hosts: Vec<String>,
+    pub hosts: Vec<String>,
     pub(crate) email: Option<String>,
-    pub(crate) uri: Option<String>,
-    pub(crate) serial: Vec<u8>,
-    pub(crate) public_key: Vec<u8>,
+    pub uri: Option<String>,
+    pub serial: Vec<u8>,
+    pub public_key: Vec<u8>,
     pub(crate) valid_from: Timestamp,
-    pub(crate) expires_at: Timestamp,
+    pub expires_at: Timestamp,
 }
 
 impl CertificateInfo {
@@ -61,18 +61,18 @@ impl CertificateInfo {
     }
 
     /// Parses the first certificate in the text.
-    pub(crate) fn from_pem(pem: &str) -> Option<CertificateInfo> {
+    pub fn from_pem(pem: &str) -> Option<CertificateInfo> {
         CertificateInfo::from_der(&CertificateDer::from_pem_slice(pem.as_bytes()).ok()?)
     }
 
     /// Returns the series in the serial number. Only certificates of the cluster's authority have one.
-    pub(crate) fn series(&self) -> Series {
+    pub fn series(&self) -> Series {
         let end = self.serial.last_chunk().filter(|_| self.serial.len() == SERIAL_WITH_SERIES_LEN);
         end.map(|end| Series(u64::from_be_bytes(*end))).unwrap_or_default()
     }
 
     /// Returns whether the certificate expires within `time` of `now`, or has already expired.
-    pub(crate) fn expires_within(&self, time: Duration, now: Timestamp) -> bool {
+    pub fn expires_within(&self, time: Duration, now: Timestamp) -> bool {
         self.expires_at.0.saturating_sub(now.0) < time.as_millis() as i64
     }
 }

@@ -26,18 +26,18 @@ use super::verifier::{PresentedChain, Verifier};
 const NAME_PREFIX: &str = "broker-";
 
 /// Returns the common name of a broker's certificate, which is also its TLS server name.
-pub(crate) fn broker_name(broker: BrokerId) -> String {
+pub fn broker_name(broker: BrokerId) -> String {
     format!("{NAME_PREFIX}{}", broker.0)
 }
 
-pub(crate) fn parse_broker_name(name: &str) -> Option<BrokerId> {
+pub fn parse_broker_name(name: &str) -> Option<BrokerId> {
     let id = name.strip_prefix(NAME_PREFIX)?.parse().ok().map(BrokerId)?;
     // Reject "broker-+1" and "broker-01".
     (broker_name(id) == name).then_some(id)
 }
 
 /// Returns the subject of a broker's certificate, valid for both TLS server and client.
-pub(crate) fn broker_subject(broker: BrokerId, names: &[String]) -> Subject {
+pub fn broker_subject(broker: BrokerId, names: &[String]) -> Subject {
     Subject {
         principal: broker_name(broker),
         names: names.to_vec(),
@@ -48,16 +48,16 @@ pub(crate) fn broker_subject(broker: BrokerId, names: &[String]) -> Subject {
 
 /// The broker id and the serial number in a peer's certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct PeerIdentity {
-    pub(crate) broker: BrokerId,
-    pub(crate) serial: Serial,
+pub struct PeerIdentity {
+    pub broker: BrokerId,
+    pub serial: Serial,
 }
 
-pub(crate) type Serial = Vec<u8>;
+pub type Serial = Vec<u8>;
 
 impl PeerIdentity {
     /// Returns `None` unless it is a broker certificate. Does not check the signature.
-    pub(crate) fn of(certificate: &CertificateDer<'_>) -> Option<PeerIdentity> {
+    pub fn of(certificate: &CertificateDer<'_>) -> Option<PeerIdentity> {
         let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
         let usage = parsed.extended_key_usage().ok().flatten()?.value;
         if !usage.server_auth || !usage.client_auth {
@@ -69,7 +69,7 @@ impl PeerIdentity {
         names.next().is_none().then_some(PeerIdentity { broker, serial })
     }
 
-    pub(crate) fn of_connection(connection: &quinn::Connection) -> Option<PeerIdentity> {
+    pub fn of_connection(connection: &quinn::Connection) -> Option<PeerIdentity> {
         let chain = connection.peer_identity()?.downcast::<Vec<CertificateDer<'static>>>().ok()?;
         PeerIdentity::of(chain.first()?)
     }
@@ -77,11 +77,11 @@ impl PeerIdentity {
 
 /// The serial numbers of revoked broker certificates, from the committed metadata. All verifiers share them.
 #[derive(Debug, Default)]
-pub(crate) struct RevokedSerials(ArcSwap<BTreeSet<Serial>>);
+pub struct RevokedSerials(ArcSwap<BTreeSet<Serial>>);
 
 impl RevokedSerials {
     /// Replaces the set, and returns whether it changed.
-    pub(crate) fn replace(&self, serials: BTreeSet<Serial>) -> bool {
+    pub fn replace(&self, serials: BTreeSet<Serial>) -> bool {
         let is_changed = **self.0.load() != serials;
         if is_changed {
             self.0.store(Arc::new(serials));
@@ -89,15 +89,15 @@ impl RevokedSerials {
         is_changed
     }
 
-    pub(crate) fn contains(&self, serial: &[u8]) -> bool {
+    pub fn contains(&self, serial: &[u8]) -> bool {
         self.0.load().contains(serial)
     }
 }
 
 /// The server and client configurations for connections between brokers.
-pub(crate) struct PeerTls {
-    pub(crate) server: Arc<QuicServerConfig>,
-    pub(crate) client: Arc<QuicClientConfig>,
+pub struct PeerTls {
+    pub server: Arc<QuicServerConfig>,
+    pub client: Arc<QuicClientConfig>,
 }
 
 impl fmt::Debug for PeerTls {
@@ -108,7 +108,7 @@ impl fmt::Debug for PeerTls {
 
 impl PeerTls {
     /// Each handshake uses the current `trust`, `certificate` and `revoked`.
-    pub(crate) fn new(
+    pub fn new(
         trust: &Arc<Trust>,
         certificate: &Arc<BrokerCertificate>,
         revoked: &Arc<RevokedSerials>,
@@ -162,7 +162,7 @@ fn identify_broker(certificate: &CertificateDer<'_>, revoked: &RevokedSerials) -
 }
 
 /// Rejects names that are not valid in a certificate.
-pub(crate) fn check_host_names(names: &[String]) -> Result<(), String> {
+pub fn check_host_names(names: &[String]) -> Result<(), String> {
     if names.len() > limits::CERTIFICATE_NAMES_MAX {
         let max = limits::CERTIFICATE_NAMES_MAX;
         return Err(format!("{} names; at most {max} are certified", names.len()));

@@ -18,25 +18,25 @@ const NAME_CHARS_MAX: usize = 256;
 const RSA_BITS_MIN: usize = 2048;
 
 /// The cause for a client that presents no certificate on a listener that needs one.
-pub(crate) const NO_CERTIFICATE: &str = "the client sent no certificate: give it one with its private key. A client also withholds a \
+pub const NO_CERTIFICATE: &str = "the client sent no certificate: give it one with its private key. A client also withholds a \
     certificate whose key is not RSA, ECDSA or Ed25519; reissue that with such a key";
 
 /// The refusal of one connection's certificate, once there is one.
-pub(crate) type RefusalSlot = Arc<OnceLock<RefusedCertificate>>;
+pub type RefusalSlot = Arc<OnceLock<RefusedCertificate>>;
 
 /// A certificate that a handshake has refused. No authority vouches for its names.
 #[derive(Debug)]
-pub(crate) struct RefusedCertificate {
-    pub(crate) subject: String,
-    pub(crate) issuer: String,
+pub struct RefusedCertificate {
+    pub subject: String,
+    pub issuer: String,
     /// The cause, and how to reissue the certificate.
-    pub(crate) why: &'static str,
+    pub why: &'static str,
     /// The library's error, if `why` has no more specific cause.
     error: Option<String>,
 }
 
 impl RefusedCertificate {
-    pub(super) fn new(
+    pub fn new(
         leaf: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         error: &Error,

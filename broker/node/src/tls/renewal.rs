@@ -14,7 +14,7 @@ use super::signer::{SealedAuthority, SignError, Signer};
 const OLD_AUTHORITY_GRACE: Duration = Duration::from_secs(300);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Step {
+pub enum Step {
     Begin,
     Switch,
     End,
@@ -22,7 +22,7 @@ pub(crate) enum Step {
 
 /// Returns the automatic rotation step that is due. The switch waits until no certificate of the old
 /// authority can still be renewed, so that it locks out no client.
-pub(crate) fn step_due(expires_at: Timestamp, rotation: Option<&Rotation>, now: Timestamp) -> Option<Step> {
+pub fn step_due(expires_at: Timestamp, rotation: Option<&Rotation>, now: Timestamp) -> Option<Step> {
     let ms = |time: Duration| time.as_millis() as i64;
     let (step, due_at) = match rotation {
         None => (Step::Begin, expires_at.0 - ms(AUTHORITY_LIFETIME / 2)),
@@ -37,17 +37,13 @@ pub(crate) fn step_due(expires_at: Timestamp, rotation: Option<&Rotation>, now: 
 }
 
 /// Returns whether a certificate must be renewed, and logs the reason.
-pub(crate) fn is_due(identity: &Identity, subject: &Subject, authority: &str) -> bool {
+pub fn is_due(identity: &Identity, subject: &Subject, authority: &str) -> bool {
     let why = subject.reissue_reason(&identity.certificate_pem, &identity.key_pem, authority);
     why.inspect(|why| tracing::debug!(principal = subject.principal, why, "a certificate is due")).is_some()
 }
 
 /// Creates a key and returns it with its signed certificate; blocks the calling thread.
-pub(crate) fn new_identity(
-    signer: &Signer,
-    by: &SealedAuthority,
-    subject: &Subject,
-) -> Result<Identity, SignError> {
+pub fn new_identity(signer: &Signer, by: &SealedAuthority, subject: &Subject) -> Result<Identity, SignError> {
     let key = authority::new_key()?;
     let certificate_pem = signer.sign(by, subject, &PublicKey::of(&key))?;
     Ok(Identity { certificate_pem, key_pem: key.serialize_pem() })

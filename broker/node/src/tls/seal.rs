@@ -26,7 +26,7 @@ const ITERATIONS: NonZeroU32 = NonZeroU32::new(600_000).expect("not zero");
 
 /// The secret that encrypts the certificate authority's key.
 #[derive(Clone, PartialEq, Eq)]
-pub(crate) enum SealKey {
+pub enum SealKey {
     /// A key stored in each controller's data directory.
     Held([u8; KEY_LEN]),
     /// A passphrase given to each controller at startup.
@@ -35,7 +35,7 @@ pub(crate) enum SealKey {
 
 /// This broker cannot decrypt the authority in the metadata.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum UnsealError {
+pub enum UnsealError {
     /// The data is damaged, or from a later version.
     #[error("the cluster's authority is damaged in the metadata: {0}")]
     Damaged(&'static str),
@@ -60,7 +60,7 @@ impl fmt::Debug for SealKey {
 }
 
 impl SealKey {
-    pub(crate) const LEN: usize = KEY_LEN;
+    pub const LEN: usize = KEY_LEN;
 
     fn kind_byte(&self) -> u8 {
         match self {
@@ -82,7 +82,7 @@ impl SealKey {
 }
 
 /// Encrypts an authority for this cluster's metadata. Slow with a passphrase.
-pub(crate) fn seal(authority: &Authority, key: &SealKey, cluster_id: &str) -> Vec<u8> {
+pub fn seal(authority: &Authority, key: &SealKey, cluster_id: &str) -> Vec<u8> {
     let salt = random::<SALT_LEN>();
     let nonce = random::<NONCE_LEN>();
     let mut sealed = vec![VERSION, key.kind_byte()];
@@ -100,18 +100,14 @@ pub(crate) fn seal(authority: &Authority, key: &SealKey, cluster_id: &str) -> Ve
 }
 
 /// Returns the certificate of a sealed authority, which is not encrypted.
-pub(crate) fn certificate(sealed: &[u8]) -> Option<&str> {
+pub fn certificate(sealed: &[u8]) -> Option<&str> {
     let (prefix, rest) = sealed.split_first_chunk::<PREFIX_LEN>()?;
     let length = u32::from_le_bytes(*prefix.last_chunk()?) as usize;
     str::from_utf8(rest.get(..length)?).ok()
 }
 
 /// Decrypts an authority. Slow with a passphrase.
-pub(crate) fn unseal(
-    sealed: &[u8],
-    key: Option<&SealKey>,
-    cluster_id: &str,
-) -> Result<Authority, UnsealError> {
+pub fn unseal(sealed: &[u8], key: Option<&SealKey>, cluster_id: &str) -> Result<Authority, UnsealError> {
     let damaged = UnsealError::Damaged;
     let (prefix, rest) = sealed.split_first_chunk::<PREFIX_LEN>().ok_or(damaged("it is cut short"))?;
     if prefix[0] != VERSION {

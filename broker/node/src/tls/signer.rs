@@ -13,26 +13,26 @@ use super::seal::{self, SealKey, UnsealError};
 
 /// The authorities that sign broker and client certificates. They differ only during a rotation.
 #[derive(Debug, Clone)]
-pub(crate) struct Authorities {
-    pub(crate) of_brokers: SealedAuthority,
-    pub(crate) of_clients: SealedAuthority,
+pub struct Authorities {
+    pub of_brokers: SealedAuthority,
+    pub of_clients: SealedAuthority,
     /// The trusted issuers of broker certificates, `of_brokers` first.
-    pub(crate) broker_issuers_pem: String,
+    pub broker_issuers_pem: String,
     pub(crate) client_issuers_pem: String,
 }
 
 /// An authority from the metadata, with its key still encrypted.
 #[derive(Debug, Clone)]
-pub(crate) struct SealedAuthority {
+pub struct SealedAuthority {
     bytes: Arc<[u8]>,
     pem: String,
-    pub(crate) name: String,
-    pub(crate) expires_at: Timestamp,
+    pub name: String,
+    pub expires_at: Timestamp,
 }
 
 /// Why a certificate could not be signed.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum SignError {
+pub enum SignError {
     #[error("the cluster has no authority yet")]
     NoAuthority,
     #[error(transparent)]
@@ -42,7 +42,7 @@ pub(crate) enum SignError {
 }
 
 /// Decrypts authorities and signs with them. Its methods block.
-pub(crate) struct Signer {
+pub struct Signer {
     cluster_id: String,
     seal_key: Option<SealKey>,
     /// Caches the last authority, because decrypting with a passphrase is slow on purpose.
@@ -50,7 +50,7 @@ pub(crate) struct Signer {
 }
 
 impl Authorities {
-    pub(crate) fn of(image: &Image) -> Result<Authorities, SignError> {
+    pub fn of(image: &Image) -> Result<Authorities, SignError> {
         let current = SealedAuthority::read(image.authority().ok_or(SignError::NoAuthority)?)?;
         let mut authorities = Authorities {
             broker_issuers_pem: current.pem.clone(),
@@ -81,12 +81,12 @@ impl SealedAuthority {
 }
 
 impl Signer {
-    pub(crate) fn new(cluster_id: String, seal_key: Option<SealKey>) -> Signer {
+    pub fn new(cluster_id: String, seal_key: Option<SealKey>) -> Signer {
         Signer { cluster_id, seal_key, unsealed: Mutex::new(None) }
     }
 
     /// Signs a certificate for `key`, and returns it as PEM.
-    pub(crate) fn sign(
+    pub fn sign(
         &self,
         by: &SealedAuthority,
         subject: &Subject,
@@ -96,7 +96,7 @@ impl Signer {
     }
 
     /// Creates a new authority, encrypted with the same key as `current`.
-    pub(crate) fn create_next_authority(&self, current: &SealedAuthority) -> Result<Arc<[u8]>, SignError> {
+    pub fn create_next_authority(&self, current: &SealedAuthority) -> Result<Arc<[u8]>, SignError> {
         // Check the key first: with a mistyped passphrase, no other broker could decrypt the result.
         self.unseal(current)?;
         let key = self.seal_key.as_ref().ok_or(UnsealError::NeedsKey)?;

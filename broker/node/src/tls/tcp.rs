@@ -13,7 +13,7 @@ use super::refusals::RefusalSlot;
 use super::trust::Trust;
 
 /// Returns the server configuration of one connection. With `refusal` the client needs a certificate, whose refusal is explained there.
-pub(crate) fn server_config(
+pub fn server_config(
     trust: &Arc<Trust>,
     certificate: &Arc<BrokerCertificate>,
     refusal: Option<RefusalSlot>,

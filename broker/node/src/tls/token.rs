@@ -23,7 +23,7 @@ pub struct Fingerprint([u8; LEN]);
 pub struct JoinToken {
     /// Identifies the certificate authority of the cluster to join.
     pub fingerprint: Fingerprint,
-    pub(crate) secret: [u8; LEN],
+    pub secret: [u8; LEN],
 }
 
 /// The text is not a join token.
@@ -38,20 +38,20 @@ pub enum InvalidToken {
 }
 
 impl Fingerprint {
-    pub(crate) fn of(authority: &CertificateDer<'_>) -> Fingerprint {
+    pub fn of(authority: &CertificateDer<'_>) -> Fingerprint {
         let mut bytes = [0; LEN];
         bytes.copy_from_slice(&blake3::hash(authority).as_bytes()[..LEN]);
         Fingerprint(bytes)
     }
 
     /// Returns the fingerprint of a PEM certificate; `None` if the text is not a certificate.
-    pub(crate) fn of_pem(authority_pem: &str) -> Option<Fingerprint> {
+    pub fn of_pem(authority_pem: &str) -> Option<Fingerprint> {
         CertificateDer::from_pem_slice(authority_pem.as_bytes()).ok().map(|der| Fingerprint::of(&der))
     }
 }
 
 impl JoinToken {
-    pub(crate) fn generate(fingerprint: Fingerprint) -> JoinToken {
+    pub fn generate(fingerprint: Fingerprint) -> JoinToken {
         JoinToken { fingerprint, secret: random() }
     }
 
@@ -61,13 +61,13 @@ impl JoinToken {
     }
 
     /// Returns the hash that the metadata stores.
-    pub(crate) fn hash(&self) -> [u8; 32] {
+    pub fn hash(&self) -> [u8; 32] {
         hash(&self.secret)
     }
 }
 
 /// Returns the hash of a secret that the metadata stores.
-pub(crate) fn hash(secret: &[u8]) -> [u8; 32] {
+pub fn hash(secret: &[u8]) -> [u8; 32] {
     blake3::derive_key("quire 2026-11-26 secret of a join token", secret)
 }
 

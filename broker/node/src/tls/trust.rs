@@ -18,23 +18,23 @@ const AUTHORITY_NAMES_BYTES_MAX: usize = 30_000;
 
 /// The trusted authorities for brokers and for clients.
 #[derive(Debug)]
-pub(crate) struct Trust {
-    pub(super) of_brokers: ArcSwap<Issuers>,
+pub struct Trust {
+    pub of_brokers: ArcSwap<Issuers>,
     of_clients: ArcSwap<Issuers>,
-    pub(crate) external: ArcSwap<External>,
+    pub external: ArcSwap<External>,
 }
 
 /// A client whose certificate a trusted authority has signed. The certificate may be revoked.
 #[derive(Debug)]
-pub(crate) struct VerifiedClient {
-    pub(crate) principal: Option<String>,
+pub struct VerifiedClient {
+    pub principal: Option<String>,
     /// A certificate from the cluster's authority may have expired, by at most [`RENEWAL_GRACE`].
-    pub(crate) certificate: CertificateInfo,
-    pub(crate) is_external: bool,
+    pub certificate: CertificateInfo,
+    pub is_external: bool,
 }
 
 impl Trust {
-    pub(crate) fn new(authority_pem: &str) -> Result<Trust, TlsError> {
+    pub fn new(authority_pem: &str) -> Result<Trust, TlsError> {
         let issuers = Arc::new(Issuers::new(authority_pem)?);
         Ok(Trust {
             of_brokers: Arc::clone(&issuers).into(),
@@ -44,7 +44,7 @@ impl Trust {
     }
 
     /// Replaces the cluster's authorities for new handshakes.
-    pub(crate) fn replace(&self, authorities: &Authorities) -> Result<(), TlsError> {
+    pub fn replace(&self, authorities: &Authorities) -> Result<(), TlsError> {
         self.of_brokers.store(Arc::new(Issuers::new(&authorities.broker_issuers_pem)?));
         self.of_clients.store(Arc::new(Issuers::new(&authorities.client_issuers_pem)?));
         Ok(())
@@ -61,7 +61,7 @@ impl Trust {
     }
 
     /// Verifies a client's chain. Only a handshake proves that the client has the key.
-    pub(crate) fn verify_client(
+    pub fn verify_client(
         &self,
         leaf: &CertificateDer<'_>,
         rest: &[CertificateDer<'_>],

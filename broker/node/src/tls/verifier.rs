@@ -15,17 +15,17 @@ use super::issuers::provider;
 use super::refusals::{RefusalSlot, RefusedCertificate};
 
 /// The certificates that the other side presents in a handshake.
-pub(crate) struct PresentedChain<'a> {
-    pub(crate) leaf: &'a CertificateDer<'a>,
-    pub(crate) intermediates: &'a [CertificateDer<'a>],
+pub struct PresentedChain<'a> {
+    pub leaf: &'a CertificateDer<'a>,
+    pub intermediates: &'a [CertificateDer<'a>],
     /// The name that was connected to; `None` if the other side is the client.
-    pub(crate) server_name: Option<&'a ServerName<'a>>,
-    pub(crate) now: UnixTime,
+    pub server_name: Option<&'a ServerName<'a>>,
+    pub now: UnixTime,
 }
 
 impl PresentedChain<'_> {
     /// Verifies that a server's chain leads to one of `roots`. Does not check its names.
-    pub(crate) fn verify_server(&self, roots: &RootCertStore) -> Result<(), Error> {
+    pub fn verify_server(&self, roots: &RootCertStore) -> Result<(), Error> {
         let leaf = ParsedCertificate::try_from(self.leaf)?;
         let algorithms = provider().signature_verification_algorithms.all;
         verify_server_cert_signed_by_trust_anchor(&leaf, roots, self.intermediates, self.now, algorithms)
@@ -35,7 +35,7 @@ impl PresentedChain<'_> {
 type ChainCheck = dyn Fn(PresentedChain<'_>) -> Result<(), Error> + Send + Sync;
 
 /// Verifies a server or a client. The closure checks the chain; rustls checks the handshake's signature.
-pub(crate) struct Verifier {
+pub struct Verifier {
     algorithms: WebPkiSupportedAlgorithms,
     is_mandatory: bool,
     check: Box<ChainCheck>,
@@ -46,7 +46,7 @@ pub(crate) struct Verifier {
 
 impl Verifier {
     /// `is_mandatory` rejects clients without a certificate. Servers always present one.
-    pub(crate) fn new(
+    pub fn new(
         is_mandatory: bool,
         check: impl Fn(PresentedChain<'_>) -> Result<(), Error> + Send + Sync + 'static,
     ) -> Arc<Verifier> {
@@ -55,7 +55,7 @@ impl Verifier {
 
     /// Like [`Verifier::new`], but explains the refusal of a client's certificate in `refusal`, and lists `authority_names` in the
     /// request for a certificate. Without names, a client sends any certificate that it has.
-    pub(crate) fn of_clients(
+    pub fn of_clients(
         is_mandatory: bool,
         refusal: Option<RefusalSlot>,
         authority_names: Vec<DistinguishedName>,

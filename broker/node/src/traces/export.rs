@@ -25,17 +25,17 @@ const MESSAGE_CHARS_MAX: usize = 200;
 /// A queue of spans, and the task that empties it.
 #[derive(Debug)]
 pub struct Exporter {
-    pub(super) queue: mpsc::Sender<Span>,
+    pub queue: mpsc::Sender<Span>,
     task: JoinHandle<()>,
 }
 
 /// The health warnings and counters that a span exporter reports to.
-pub(super) struct ExportReporter {
-    pub(super) findings: Findings,
+pub struct ExportReporter {
+    pub findings: Findings,
     /// The name of this process in a health warning.
-    pub(super) who: String,
-    pub(super) exported: Counter,
-    pub(super) dropped: Counter,
+    pub who: String,
+    pub exported: Counter,
+    pub dropped: Counter,
 }
 
 /// Spans that the collector did not accept, and the reason.
@@ -56,11 +56,7 @@ impl Exporter {
     }
 
     /// Starts an exporter. Invalid variables only disable tracing, because they are often set machine-wide.
-    pub(super) fn start(
-        defaults: &[(&str, &str)],
-        time_max: Duration,
-        reports: ExportReporter,
-    ) -> Option<Exporter> {
+    pub fn start(defaults: &[(&str, &str)], time_max: Duration, reports: ExportReporter) -> Option<Exporter> {
         let settings = ExportSettings::read(&|name| std::env::var(name).ok());
         let mut settings = settings.map_err(|why| reports.report_error(Some(why))).ok()??;
         settings.timeout = settings.timeout.min(time_max);

@@ -108,7 +108,7 @@ pub struct PartialSuccess {
 }
 
 impl Request {
-    pub(super) fn new(attributes: Vec<Attribute>, spans: Vec<Span>) -> Request {
+    pub fn new(attributes: Vec<Attribute>, spans: Vec<Span>) -> Request {
         let scope_spans = vec![ScopeSpans { scope: Some(Scope { name: "quire".to_owned() }), spans }];
         Request {
             resource_spans: vec![ResourceSpans { resource: Some(Resource { attributes }), scope_spans }],

@@ -8,8 +8,8 @@ use quire_base::random::random;
 /// Identifies a span to its children.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TraceParent {
-    pub(super) trace: [u8; 16],
-    pub(super) span: [u8; 8],
+    pub trace: [u8; 16],
+    pub span: [u8; 8],
     /// Whether the trace is recorded.
     pub is_sampled: bool,
 }

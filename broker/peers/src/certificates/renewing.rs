@@ -13,44 +13,40 @@ use quire_base::RESOLVED_TARGET;
 use quire_base::tasks::blocking;
 use quire_engine::controller::Image;
 use quire_host::clock::Clock;
+use quire_node::tls::authority::{self, PublicKey, Subject};
+use quire_node::tls::certificates::{ADMINISTRATOR, Identity};
+use quire_node::tls::external::{External, ExternalTls};
+use quire_node::tls::member::{self, BrokerCredentials};
+use quire_node::tls::peers::broker_subject;
+use quire_node::tls::renewal;
 use quire_protocol::BrokerId;
 use quire_protocol::rpc::peer::RenewRequest;
 
-use super::authority::{self, PublicKey, Subject};
-use super::certificates::{ADMINISTRATOR, Identity};
-use super::external::{External, ExternalTls};
-use super::live::Certificates;
-use super::member::{self, BrokerCredentials};
-use super::peers::broker_subject;
-use super::renewal;
+use super::Certificates;
+use super::requests::sign_at_any;
+use crate::peers::Peers;
 
 /// The interval between checks of the files and expiry dates.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 type Failure = Box<dyn Error + Send + Sync>;
 
-/// Has other brokers sign this broker's key. The connections to them depend on this module.
-pub(crate) trait RemoteSigner {
-    /// Asks each broker in turn, and returns the first certificate or the last error.
-    async fn sign_at_any(&self, brokers: Vec<BrokerId>, request: &RenewRequest) -> Result<String, String>;
-}
-
-pub(crate) struct CertificateRenewal<S> {
-    pub(crate) dir: PathBuf,
-    pub(crate) broker: BrokerId,
-    pub(crate) names: Vec<String>,
-    pub(crate) external: ExternalTls,
-    pub(crate) certificates: Arc<Certificates>,
-    pub(crate) peers: S,
+pub struct CertificateRenewal {
+    pub dir: PathBuf,
+    pub broker: BrokerId,
+    pub names: Vec<String>,
+    pub external: ExternalTls,
+    pub certificates: Arc<Certificates>,
+    pub peers: Peers,
     /// The errors of the last round, so that each is logged once.
-    pub(crate) errors: Vec<String>,
+    pub errors: Vec<String>,
     /// The keys and certificates as last written to disk.
-    pub(crate) stored: Arc<BrokerCredentials>,
+    pub stored: Arc<BrokerCredentials>,
 }
 
-impl<S: RemoteSigner> CertificateRenewal<S> {
+impl CertificateRenewal {
     /// Renews this broker's certificates when they are due, until the metadata is closed.
-    pub(crate) async fn run(mut self) {
+    pub async fn run(mut self) {
         let mut images = self.certificates.metadata.changes();
         let mut jumps = self.certificates.clock.watch_jumps();
         let relevant = |image: &Image| {
@@ -73,7 +69,7 @@ impl<S: RemoteSigner> CertificateRenewal<S> {
     }
 
     /// Runs every renewal step once. A step that fails keeps its previous state.
-    pub(crate) async fn run_once(&mut self) {
+    pub async fn run_once(&mut self) {
         let done = [self.renew().await, self.store().await, self.reload_files().await];
         let errors: Vec<_> =
             done.into_iter().filter_map(Result::err).map(|error| error.to_string()).collect();
@@ -123,7 +119,9 @@ impl<S: RemoteSigner> CertificateRenewal<S> {
             Err(here) => {
                 let voters = self.certificates.metadata.quorum().voters.into_values();
                 let others: Vec<_> = voters.filter(|broker| *broker != self.broker).collect();
-                self.peers.sign_at_any(others, &request).await.map_err(|there| format!("{here}; {there}"))?
+                sign_at_any(&self.peers, others, &request)
+                    .await
+                    .map_err(|there| format!("{here}; {there}"))?
             }
         };
         Ok(Identity { certificate_pem, key_pem: key.serialize_pem() })

@@ -3,35 +3,37 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quire_node::tls::authority::PublicKey;
+use quire_node::tls::peers::{broker_subject, check_host_names};
 use quire_protocol::rpc::peer::{RenewRequest, RenewResponse, request, response};
 use quire_protocol::{BrokerId, ErrorCode};
 
-use super::{PeerError, Peers, failure, request_kind};
-use crate::tls::authority::PublicKey;
-use crate::tls::live::Certificates;
-use crate::tls::peers::{broker_subject, check_host_names};
-use crate::tls::renewing::RemoteSigner;
+use super::Certificates;
+use crate::peers::{PeerError, Peers, failure, request_kind};
 
 /// How long another broker may take to sign this broker's new certificate.
 const SIGN_TIME_MAX: Duration = Duration::from_secs(3);
 
-impl RemoteSigner for Peers {
-    async fn sign_at_any(&self, brokers: Vec<BrokerId>, request: &RenewRequest) -> Result<String, String> {
-        let mut last = "there is no other broker to ask".to_owned();
-        for broker in brokers {
-            match self.call(broker, request::Body::Renew(request.clone()), SIGN_TIME_MAX).await {
-                Ok(response::Body::Renew(renewed)) => return Ok(renewed.certificate_pem),
-                Ok(_) => last = format!("broker {broker} answered something else"),
-                Err(PeerError::Failed { message, .. }) => last = format!("broker {broker}: {message}"),
-                Err(error) => last = error.to_string(),
-            }
+/// Asks each broker in turn to sign this broker's key, and returns the first certificate or the last error.
+pub(super) async fn sign_at_any(
+    peers: &Peers,
+    brokers: Vec<BrokerId>,
+    request: &RenewRequest,
+) -> Result<String, String> {
+    let mut last = "there is no other broker to ask".to_owned();
+    for broker in brokers {
+        match peers.call(broker, request::Body::Renew(request.clone()), SIGN_TIME_MAX).await {
+            Ok(response::Body::Renew(renewed)) => return Ok(renewed.certificate_pem),
+            Ok(_) => last = format!("broker {broker} answered something else"),
+            Err(PeerError::Failed { message, .. }) => last = format!("broker {broker}: {message}"),
+            Err(error) => last = error.to_string(),
         }
-        Err(last)
     }
+    Err(last)
 }
 
 /// Signs new keys for registered brokers.
-pub(crate) fn serve(peers: &Peers, certificates: Arc<Certificates>) {
+pub fn serve(peers: &Peers, certificates: Arc<Certificates>) {
     peers.register(request_kind!(Renew), certificates, |certificates, broker, request| async move {
         if certificates.metadata.image().broker(broker).is_none() {
             return failure(ErrorCode::NotAuthorized, "the broker is not registered in this cluster");

@@ -28,12 +28,12 @@ const SHARE_RUN_BYTES: usize = 4;
 
 /// Shared by the group coordinators of this broker.
 #[derive(Clone, Default)]
-pub(crate) struct GroupContext {
-    pub(super) settings: GroupSettings,
-    pub(super) clock: SystemClock,
+pub struct GroupContext {
+    pub settings: GroupSettings,
+    pub clock: SystemClock,
     pub(super) departures: Arc<Mutex<RecentEvents<MemberTimeout>>>,
     /// Unbounded, because a removed member has one transaction, and the receiver never waits. Set when transactions start.
-    pub(super) abandoned: Arc<OnceLock<mpsc::UnboundedSender<TransactionalProducer>>>,
+    pub abandoned: Arc<OnceLock<mpsc::UnboundedSender<TransactionalProducer>>>,
 }
 
 impl HostedCoordinator for GroupMachine {

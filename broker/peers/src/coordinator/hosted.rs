@@ -13,6 +13,7 @@ use quire_engine::coordination::{Coordinator, Now, Rejection, Reply, StateMachin
 use quire_engine::group::Topics;
 use quire_host::clock::SystemClock;
 use quire_host::metadata_log::Metadata;
+use quire_node::shutdown::Stopping;
 use quire_protocol::{BrokerId, ErrorCode, LeaderEpoch, PartitionIndex, TopicId, TopicPartition};
 use quire_shard::Partitions;
 use quire_shard::error::RequestError;
@@ -25,7 +26,6 @@ use super::queue::{Message, Queue};
 use super::run::Runner;
 use super::topic;
 use super::topic_cache::TopicCache;
-use crate::shutdown::Stopping;
 
 /// At least two, so that one coordinator's computation does not delay the others.
 const THREADS_MIN: usize = 2;
@@ -34,7 +34,7 @@ const THREADS_MAX: usize = 4;
 const INSPECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A state machine that the broker can run on an internal topic.
-pub(crate) trait HostedCoordinator:
+pub trait HostedCoordinator:
     StateMachine<
         Topics = Arc<Topics>,
         Request: Send,
@@ -72,28 +72,28 @@ pub(crate) trait HostedCoordinator:
 }
 
 /// The [`Runner`]s of one internal topic on this broker.
-pub(crate) struct Runners<M: HostedCoordinator> {
-    pub(crate) metadata: Arc<dyn Metadata>,
-    pub(crate) broker: BrokerId,
-    pub(crate) context: M::Context,
+pub struct Runners<M: HostedCoordinator> {
+    pub metadata: Arc<dyn Metadata>,
+    pub broker: BrokerId,
+    pub context: M::Context,
     running: Mutex<HashMap<TopicPartition, Arc<Queue<M>>>>,
 }
 
 /// A coordinator's partition and the broker that leads it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct CoordinatorLocation {
-    pub(crate) partition: TopicPartition,
-    pub(crate) leader: BrokerId,
-    pub(crate) leader_epoch: LeaderEpoch,
+pub struct CoordinatorLocation {
+    pub partition: TopicPartition,
+    pub leader: BrokerId,
+    pub leader_epoch: LeaderEpoch,
 }
 
 impl<M: HostedCoordinator> Runners<M> {
-    pub(crate) fn new(metadata: Arc<dyn Metadata>, broker: BrokerId, context: M::Context) -> Arc<Runners<M>> {
+    pub fn new(metadata: Arc<dyn Metadata>, broker: BrokerId, context: M::Context) -> Arc<Runners<M>> {
         Arc::new(Runners { metadata, broker, context, running: Mutex::default() })
     }
 
     /// Returns the partition of a key, such as a group id, and its leader.
-    pub(crate) fn locate(&self, key: &str) -> Result<CoordinatorLocation, RequestError> {
+    pub fn locate(&self, key: &str) -> Result<CoordinatorLocation, RequestError> {
         let image = self.metadata.image();
         let topic = image.topic_named(M::TOPIC).ok_or_else(|| {
             let message = format!("this broker has no metadata yet for \"{}\"", M::TOPIC);
@@ -113,18 +113,13 @@ impl<M: HostedCoordinator> Runners<M> {
         Ok(CoordinatorLocation { partition: id, leader, leader_epoch: partition.leader_epoch })
     }
 
-    pub(crate) async fn send_to(
-        &self,
-        principal: &str,
-        partition: TopicPartition,
-        request: M::Request,
-    ) -> Reply<M> {
+    pub async fn send_to(&self, principal: &str, partition: TopicPartition, request: M::Request) -> Reply<M> {
         let queue = self.lock_queues().get(&partition).cloned();
         queue.ok_or(Rejection::Loading)?.send(principal, request).await
     }
 
     /// Reads the memory of the active coordinators that respond in time. Unlike a request, it appends nothing and waits for no commit.
-    pub(crate) async fn inspect_all<T: Send + 'static>(
+    pub async fn inspect_all<T: Send + 'static>(
         &self,
         read: impl Fn(PartitionIndex, &Coordinator<M>) -> T + Clone + Send + 'static,
     ) -> Vec<T> {
@@ -149,7 +144,7 @@ impl<M: HostedCoordinator> Runners<M> {
     }
 
     /// Like [`Self::inspect_all`] for these coordinators. Fails unless each is active in the given leader epoch.
-    pub(crate) async fn inspect_each<T: Send + 'static>(
+    pub async fn inspect_each<T: Send + 'static>(
         &self,
         coordinators: &[(TopicPartition, LeaderEpoch)],
         read: fn(&Coordinator<M>) -> T,
@@ -173,7 +168,7 @@ impl<M: HostedCoordinator> Runners<M> {
     }
 
     /// Until shutdown, each local replica of the internal topic has a runner that detects its leadership.
-    pub(crate) async fn supervise(
+    pub async fn supervise(
         self: Arc<Self>,
         clock: SystemClock,
         partitions: Partitions,

@@ -1,19 +1,18 @@
 //! This broker's coordinators: one per local replica of an internal topic, active where this broker leads.
 //!
 //! `quire_engine` makes the decisions; this module does the I/O. `hosted`, `run`, `queue` and `log` work for
-//! any state machine. `groups` plugs in that of groups, and `topic` creates the internal topics.
+//! any state machine. `groups` and `transactions` plug in the two machines, and `topic` creates the internal topics.
 
 mod backlog;
-mod groups;
+pub mod groups;
 mod hosted;
 mod log;
-mod queue;
+pub mod queue;
 mod recent;
-mod run;
-#[cfg(test)]
-mod run_tests;
-pub(crate) mod topic;
+pub mod run;
+pub mod topic;
 mod topic_cache;
+pub mod transactions;
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -31,6 +30,7 @@ use quire_engine::group::{CoordinatorError, GroupSettings, Groups, Request, Resp
 use quire_engine::transaction::request::TransactionalProducer;
 use quire_host::clock::{Clock, SystemClock};
 use quire_host::metadata_log::Metadata;
+use quire_node::shutdown::Stopping;
 use quire_protocol::batch::Marker;
 use quire_protocol::cut::GroupCut;
 use quire_protocol::{
@@ -41,25 +41,24 @@ use quire_shard::error::{RequestError, Result};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use crate::shutdown::Stopping;
 use groups::GroupContext;
-pub(crate) use hosted::{CoordinatorLocation, HostedCoordinator, Runners};
+pub use hosted::{CoordinatorLocation, HostedCoordinator, Runners};
 use recent::RecentEvents;
-pub(crate) use recent::{MemberTimeout, OffsetRewind};
+pub use recent::{MemberTimeout, OffsetRewind};
 
 /// A member waits while the cluster's level is raised.
 const RAISE_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// A handle to this broker's group coordinators.
 #[derive(Clone)]
-pub(crate) struct Coordinators {
+pub struct Coordinators {
     groups: Arc<Runners<GroupMachine>>,
     rewinds: Arc<Mutex<RecentEvents<OffsetRewind>>>,
 }
 
 impl Coordinators {
     /// Starts the coordinators, which run until shutdown.
-    pub(crate) fn start(
+    pub fn start(
         metadata: Arc<dyn Metadata>,
         broker: BrokerId,
         settings: GroupSettings,
@@ -76,13 +75,13 @@ impl Coordinators {
     /// Returns the location of the group's coordinator according to this broker's metadata. Fails if the
     /// partition has no leader, or the metadata lacks the internal topic. The first lookup of a coordinator
     /// creates the topic, so other brokers may have it already.
-    pub(crate) fn locate(&self, group: &str) -> Result<CoordinatorLocation> {
+    pub fn locate(&self, group: &str) -> Result<CoordinatorLocation> {
         self.groups.locate(group)
     }
 
     /// Sends a request to the group's coordinator on this broker. Fails if another broker coordinates the
     /// group, or the coordinator rejects the request.
-    pub(crate) async fn send(&self, principal: &str, group: &str, request: Request) -> Result<Response> {
+    pub async fn send(&self, principal: &str, group: &str, request: Request) -> Result<Response> {
         let location = self.locate(group)?;
         // Followers have a coordinator too, but it is not active.
         if location.leader != self.groups.broker {
@@ -94,7 +93,7 @@ impl Coordinators {
 
     /// Like [`Self::send`], but returns the coordinator's own error type. A classic member's response can take
     /// minutes; drop the future to stop waiting.
-    pub(crate) async fn send_raw(
+    pub async fn send_raw(
         &self,
         principal: &str,
         group: &str,
@@ -108,7 +107,7 @@ impl Coordinators {
 
     /// Sends a request to all coordinators that this broker leads, concurrently. Returns the responses, and
     /// the partitions whose coordinator failed or timed out.
-    pub(crate) async fn send_to_all(
+    pub async fn send_to_all(
         &self,
         principal: &str,
         request: &Request,
@@ -138,51 +137,51 @@ impl Coordinators {
     }
 
     /// Starts the grace of a closed connection's members. A coordinator that misses the report waits for their sessions.
-    pub(crate) async fn report_disconnected(&self, principal: &str, connection: ConnectionId) {
+    pub async fn report_disconnected(&self, principal: &str, connection: ConnectionId) {
         self.send_to_all(principal, &Request::Disconnected(connection)).await;
     }
 
     /// Ends a transaction in a group that this broker coordinates, and waits until that is committed. It can always be repeated.
-    pub(crate) async fn write_group_marker(&self, group: &str, marker: Marker) -> Result<()> {
+    pub async fn write_group_marker(&self, group: &str, marker: Marker) -> Result<()> {
         // No user has an empty name, so markers do not wait behind a user's share of the queue.
         self.send("", group, Request::WriteMarker { group: group.into(), marker }).await.map(|_| ())
     }
 
     /// Returns whether this broker coordinates the group, according to its metadata.
-    pub(crate) fn is_group_coordinator(&self, group: &str) -> bool {
+    pub fn is_group_coordinator(&self, group: &str) -> bool {
         self.locate(group).is_ok_and(|location| location.leader == self.groups.broker)
     }
 
     /// Returns the time on the group coordinators' monotonic clock.
-    pub(crate) fn steady_time(&self) -> Time {
+    pub fn steady_time(&self) -> Time {
         self.groups.context.clock.now().time
     }
 
     /// Returns the transactions of the members that the coordinators remove as dead from now on. It can be called once.
-    pub(crate) fn abandoned_transactions(&self) -> mpsc::UnboundedReceiver<TransactionalProducer> {
+    pub fn abandoned_transactions(&self) -> mpsc::UnboundedReceiver<TransactionalProducer> {
         let (sender, receiver) = mpsc::unbounded_channel();
         self.groups.context.abandoned.set(sender).expect("transactions start once");
         receiver
     }
 
     /// Returns the members of a group that timed out recently, oldest first.
-    pub(crate) fn recent_departures(&self, group: &str) -> Vec<MemberTimeout> {
+    pub fn recent_departures(&self, group: &str) -> Vec<MemberTimeout> {
         self.groups.context.departures.lock().expect("the lock is not poisoned").of_group(group)
     }
 
     /// Returns the offsets of a group that members moved back recently, oldest first.
-    pub(crate) fn recent_rewinds(&self, group: &str) -> Vec<OffsetRewind> {
+    pub fn recent_rewinds(&self, group: &str) -> Vec<OffsetRewind> {
         self.rewinds.lock().expect("the lock is not poisoned").of_group(group)
     }
 
-    pub(crate) fn add_rewind(&self, group: Arc<str>, rewind: OffsetRewind) {
+    pub fn add_rewind(&self, group: Arc<str>, rewind: OffsetRewind) {
         self.rewinds.lock().expect("the lock is not poisoned").add(group, rewind);
     }
 
     /// Returns the committed offsets of the groups that this broker coordinates, sorted by group id, for metrics. They are read
     /// from memory, because a request would wait for a commit, and may include uncommitted changes. Each coordinator
     /// returns at most `limit` groups and offsets.
-    pub(crate) async fn committed_offsets(&self, limit: usize) -> Vec<GroupOffsets> {
+    pub async fn committed_offsets(&self, limit: usize) -> Vec<GroupOffsets> {
         let mut groups = self.inspect_all(move |groups| groups.committed_offsets(limit)).await;
         // Sent dead letters have their own metric. As a group's lag, the outstanding letters would raise the wrong alerts.
         groups.retain(|it| quire_protocol::sent_letters::topic_of(&it.group).is_none());
@@ -191,7 +190,7 @@ impl Coordinators {
     }
 
     /// Returns one group's commits, for metrics. Returns `None` unless this broker's coordinator has loaded the group's partition.
-    pub(crate) async fn offsets_of(&self, group: &str) -> Option<Vec<(TopicPartition, CommittedOffset)>> {
+    pub async fn offsets_of(&self, group: &str) -> Option<Vec<(TopicPartition, CommittedOffset)>> {
         let request =
             Request::FetchOffsets(FetchOffsets { group: group.into(), partitions: None, fetcher: None });
         match timeout(limits::GROUP_LIST_TIME_MAX, self.send("", group, request)).await {
@@ -201,7 +200,7 @@ impl Coordinators {
     }
 
     /// Returns all groups of these coordinators, for a cut.
-    pub(crate) async fn offsets_for_point(
+    pub async fn offsets_for_point(
         &self,
         coordinators: &[(TopicPartition, LeaderEpoch)],
     ) -> Result<Vec<(Arc<str>, GroupCut)>> {
@@ -210,7 +209,7 @@ impl Coordinators {
     }
 
     /// Returns the readers of these partitions among the groups of some coordinators. Returns `None` unless all of those are active here.
-    pub(crate) async fn reader_positions(
+    pub async fn reader_positions(
         &self,
         coordinators: &[u32],
         partitions: Arc<[TopicPartition]>,
@@ -224,18 +223,18 @@ impl Coordinators {
     }
 
     /// Returns the offsets of open transactions in the groups that this broker coordinates.
-    pub(crate) async fn unstable_offsets(&self) -> Vec<UnstableOffset> {
+    pub async fn unstable_offsets(&self) -> Vec<UnstableOffset> {
         self.inspect_all(Groups::unstable_offsets).await
     }
 
     /// Whether all brokers can read a group's starts and losses, and the cluster's level does not admit them yet.
-    pub(crate) fn can_enable_losses(&self) -> bool {
+    pub fn can_enable_losses(&self) -> bool {
         let image = self.groups.metadata.image();
         image.supports(Feature::GroupLosses) && image.level() < Feature::GroupLosses.level()
     }
 
     /// Raises the cluster's level before a group's first start or loss is stored. Without a controller, the groups go on without them.
-    pub(crate) async fn enable_losses(&self) {
+    pub async fn enable_losses(&self) {
         if self.can_enable_losses() {
             let raise = controller::Request::RaiseLevel { level: Feature::GroupLosses.level() };
             let _ = timeout(RAISE_TIME_MAX, self.groups.metadata.propose(raise)).await;
@@ -243,7 +242,7 @@ impl Coordinators {
     }
 
     /// Reads the memory of a group's coordinator. Returns `None` unless it is active on this broker.
-    pub(crate) async fn inspect_group<T: Send + 'static>(
+    pub async fn inspect_group<T: Send + 'static>(
         &self,
         group: &str,
         read: impl Fn(&Groups) -> T + Clone + Send + 'static,
@@ -256,7 +255,7 @@ impl Coordinators {
     }
 
     /// Like [`Self::inspect_all`]. Also returns whether every coordinator that this broker leads has responded.
-    pub(crate) async fn inspect_led<T: Send + 'static>(
+    pub async fn inspect_led<T: Send + 'static>(
         &self,
         read: impl Fn(&Groups) -> Vec<T> + Clone + Send + 'static,
     ) -> (Vec<T>, bool) {
@@ -273,7 +272,7 @@ impl Coordinators {
     }
 
     /// Reads the memory of the active coordinators that respond in time. It may hold uncommitted changes.
-    pub(crate) async fn inspect_all<T: Send + 'static>(
+    pub async fn inspect_all<T: Send + 'static>(
         &self,
         read: impl Fn(&Groups) -> Vec<T> + Clone + Send + 'static,
     ) -> Vec<T> {

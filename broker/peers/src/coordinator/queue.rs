@@ -11,7 +11,7 @@ use tokio::time::timeout;
 
 use super::hosted::HostedCoordinator;
 
-pub(super) enum Message<M: HostedCoordinator> {
+pub enum Message<M: HostedCoordinator> {
     Request {
         request: M::Request,
         responder: Responder<M>,
@@ -23,30 +23,30 @@ pub(super) enum Message<M: HostedCoordinator> {
 type InspectCallback<M> = Box<dyn FnOnce(&Coordinator<M>) + Send>;
 
 /// Sends the response to a request. Holds the request's queue slots until then, even if the client has disconnected.
-pub(super) struct Responder<M: HostedCoordinator> {
+pub struct Responder<M: HostedCoordinator> {
     sender: oneshot::Sender<Reply<M>>,
     _slots: Option<Reservation>,
 }
 
-pub(super) struct Queue<M: HostedCoordinator> {
-    pub(super) messages: mpsc::Sender<Message<M>>,
+pub struct Queue<M: HostedCoordinator> {
+    pub messages: mpsc::Sender<Message<M>>,
     slots: Arc<Budget>,
 }
 
 impl<M: HostedCoordinator> Responder<M> {
-    pub(super) fn send(self, result: Reply<M>) {
+    pub fn send(self, result: Reply<M>) {
         let _ = self.sender.send(result);
     }
 }
 
 impl<M: HostedCoordinator> Queue<M> {
-    pub(super) fn new() -> (Arc<Queue<M>>, mpsc::Receiver<Message<M>>) {
+    pub fn new() -> (Arc<Queue<M>>, mpsc::Receiver<Message<M>>) {
         let (messages, receiver) = mpsc::channel(limits::GROUP_REQUESTS_MAX);
         (Arc::new(Queue { messages, slots: Budget::new(limits::GROUP_REQUESTS_MAX, 1) }), receiver)
     }
 
     /// Waits for a queue slot of this user, sends the request, and waits for the response.
-    pub(super) async fn send(&self, principal: &str, request: M::Request) -> Reply<M> {
+    pub async fn send(&self, principal: &str, request: M::Request) -> Reply<M> {
         let slots = match M::queue_slots(&request) {
             Some(count) => {
                 let account = self.slots.open_account(principal);

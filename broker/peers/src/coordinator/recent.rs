@@ -11,19 +11,19 @@ use quire_protocol::{Offset, TopicPartition};
 const EVENTS_MAX: usize = 1000;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct MemberTimeout {
-    pub(crate) member: Arc<str>,
-    pub(crate) why: RemovalReason,
-    pub(crate) at: Instant,
+pub struct MemberTimeout {
+    pub member: Arc<str>,
+    pub why: RemovalReason,
+    pub at: Instant,
 }
 
 /// A member moved a committed offset back.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct OffsetRewind {
-    pub(crate) partition: TopicPartition,
-    pub(crate) from: Offset,
-    pub(crate) to: Offset,
-    pub(crate) at: Instant,
+pub struct OffsetRewind {
+    pub partition: TopicPartition,
+    pub from: Offset,
+    pub to: Offset,
+    pub at: Instant,
 }
 
 /// The latest events of one kind.

@@ -29,7 +29,7 @@ const READ_AHEAD_CHUNKS: usize = 4;
 const READ_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Runs the coordinator of one partition of `M`'s topic.
-pub(super) struct Runner<M: HostedCoordinator> {
+pub struct Runner<M: HostedCoordinator> {
     id: TopicPartition,
     driver: Driver<M>,
     clock: SystemClock,
@@ -55,7 +55,7 @@ struct PendingAppends {
 }
 
 impl<M: HostedCoordinator> Runner<M> {
-    pub(super) fn new(
+    pub fn new(
         id: TopicPartition,
         clock: SystemClock,
         metadata: Arc<dyn Metadata>,
@@ -82,7 +82,7 @@ impl<M: HostedCoordinator> Runner<M> {
     }
 
     /// Runs until the replica is closed.
-    pub(super) async fn run(mut self, partitions: Partitions) {
+    pub async fn run(mut self, partitions: Partitions) {
         let Some(handle) = self.wait_until_open(&partitions).await else {
             // The supervisor restarts the runner; the pause avoids a busy loop.
             return tokio::time::sleep(READ_RETRY_INTERVAL).await;

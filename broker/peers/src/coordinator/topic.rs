@@ -8,17 +8,17 @@ use quire_protocol::{ErrorCode, OFFSETS_TOPIC, PartitionIndex, TRANSACTIONS_TOPI
 use quire_shard::error::{RequestError, Result};
 
 /// Returns the partition for a group id or transactional id. Stored data depends on this mapping, so it must never change.
-pub(crate) fn partition_of(group: &str, partitions: usize) -> PartitionIndex {
+pub fn partition_of(group: &str, partitions: usize) -> PartitionIndex {
     PartitionIndex(crc32fast::hash(group.as_bytes()) % partitions.max(1) as u32)
 }
 
 /// Returns the topic of groups, and creates it if it does not exist. Fails if it cannot be created at the moment.
-pub(crate) async fn ensure_offsets_topic(metadata: &dyn Metadata) -> Result<std::sync::Arc<Topic>> {
+pub async fn ensure_offsets_topic(metadata: &dyn Metadata) -> Result<std::sync::Arc<Topic>> {
     ensure_topic(metadata, OFFSETS_TOPIC, limits::OFFSETS_PARTITIONS).await
 }
 
 /// Like [`ensure_offsets_topic`], for the topic of transactional ids. Transactions must be enabled.
-pub(crate) async fn ensure_transactions_topic(metadata: &dyn Metadata) -> Result<std::sync::Arc<Topic>> {
+pub async fn ensure_transactions_topic(metadata: &dyn Metadata) -> Result<std::sync::Arc<Topic>> {
     ensure_topic(metadata, TRANSACTIONS_TOPIC, limits::TRANSACTIONS_PARTITIONS).await
 }
 

@@ -7,7 +7,7 @@ use quire_engine::group::Topics;
 use quire_host::metadata_log::Metadata;
 
 #[derive(Default)]
-pub(super) struct TopicCache(Mutex<(Arc<Image>, Arc<Topics>)>);
+pub struct TopicCache(Mutex<(Arc<Image>, Arc<Topics>)>);
 
 impl TopicCache {
     pub(super) fn latest(&self, metadata: &dyn Metadata) -> Arc<Topics> {

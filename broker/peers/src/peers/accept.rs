@@ -8,6 +8,8 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use prost::Message;
 use quinn::{Connection, Endpoint, Incoming, RecvStream, SendStream, ServerConfig, VarInt};
 use quire_base::tasks::spawn;
+use quire_node::net::endpoint::close_code;
+use quire_node::tls::peers::PeerIdentity;
 use quire_protocol::rpc::PROTOCOL_VERSION;
 use quire_protocol::rpc::peer::{self, Failure, HelloRequest, HelloResponse, request, response};
 use quire_protocol::stream::{PREFIX_LEN, StreamKind};
@@ -20,8 +22,6 @@ use super::data_sockets::Route;
 use super::lane::Lane;
 use super::paths::PathSample;
 use super::{PeersInner, failure, message};
-use crate::net::endpoint::close_code;
-use crate::tls::peers::PeerIdentity;
 
 pub(super) struct InboundConnections {
     connections: Mutex<BTreeMap<u64, (PeerIdentity, Connection)>>,

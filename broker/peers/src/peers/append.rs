@@ -21,7 +21,7 @@ const COMMIT_TIME_MAX: Duration = Duration::from_secs(5);
 const RESPONSE_TIME_MAX: Duration = Duration::from_secs(6);
 
 /// Runs `call` with the partition's leader, which may be this broker, and a time limit. After an error the batch may still be committed.
-pub(crate) async fn call_leader<F: Future<Output = Result<response::Body, PeerError>>>(
+pub async fn call_leader<F: Future<Output = Result<response::Body, PeerError>>>(
     metadata: &impl Metadata,
     id: TopicPartition,
     call: impl FnOnce(BrokerId, Duration) -> F,
@@ -47,7 +47,7 @@ pub(crate) async fn call_leader<F: Future<Output = Result<response::Body, PeerEr
 
 /// Appends a batch to a partition that this broker leads, and waits until it is committed. The permit needs no memory, because each
 /// sender bounds its batches in flight.
-pub(crate) async fn append_as_leader(
+pub async fn append_as_leader(
     partitions: &Partitions,
     id: TopicPartition,
     batch: Bytes,

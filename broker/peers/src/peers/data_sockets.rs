@@ -11,12 +11,11 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Mutex;
 
 use quinn::{Endpoint, Incoming, ServerConfig};
+use quire_node::net::closable::SocketGuard;
+use quire_node::net::endpoint;
+use quire_node::net::reset::ResetKey;
+use quire_node::net::sockets::Sockets;
 use quire_protocol::sync::lock;
-
-use crate::net::closable::SocketGuard;
-use crate::net::endpoint;
-use crate::net::reset::ResetKey;
-use crate::net::sockets::Sockets;
 
 /// Further callers share the listening socket. Each socket takes a descriptor, even for a caller that never completes its handshake.
 const SOCKETS_MAX: usize = 32;

@@ -10,9 +10,8 @@ use std::sync::Arc;
 use quinn::crypto::rustls::QuicClientConfig;
 use quinn::{ClientConfig, ConnectionId, IdleTimeout, TransportConfig, VarInt};
 use quire_base::random::random;
+use quire_node::net::endpoint;
 use quire_protocol::limits;
-
-use crate::net::endpoint;
 
 /// The kind of traffic on a connection between brokers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

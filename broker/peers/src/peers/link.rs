@@ -7,6 +7,8 @@ use std::time::Duration;
 use futures_util::future::select_ok;
 use quinn::{Connection, Endpoint, VarInt};
 use quire_base::random::random;
+use quire_node::config::HostPort;
+use quire_node::tls::peers::{PeerIdentity, RevokedSerials, broker_name};
 use quire_protocol::backoff::ExponentialBackoff;
 use quire_protocol::rpc::PROTOCOL_VERSION;
 use quire_protocol::rpc::peer::{self, HelloRequest, HelloResponse, request, response};
@@ -16,8 +18,6 @@ use tokio::time::{Instant, timeout};
 
 use super::lane::Lane;
 use super::{PeerError, PeersInner, message};
-use crate::config::HostPort;
-use crate::tls::peers::{PeerIdentity, RevokedSerials, broker_name};
 
 const BACKOFF: ExponentialBackoff =
     ExponentialBackoff { first: limits::PEER_RETRY_PAUSE_MIN, longest: limits::PEER_RETRY_PAUSE_MAX };

@@ -3,20 +3,20 @@
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
 use quire_base::tasks::join_all;
+use quire_node::config::HostPort;
 use quire_protocol::{BrokerId, limits};
 
 use super::{Peers, PeersInner};
-use crate::config::HostPort;
 
 impl Peers {
     /// Waits for the lookups of these brokers' names, so that a short timeout that starts afterwards does not include them.
-    pub(crate) async fn wait_for_lookups(&self, brokers: impl Iterator<Item = BrokerId>) {
+    pub async fn wait_for_lookups(&self, brokers: impl Iterator<Item = BrokerId>) {
         let names = Vec::from_iter(brokers.filter_map(|broker| self.shared.address_of(broker)));
         join_all(names.iter().map(|name| self.shared.resolve_reachable(name))).await;
     }
 
     /// Returns the host name of the broker's peer address if it cannot be resolved.
-    pub(crate) fn find_unresolved_name(&self, broker: BrokerId) -> Option<String> {
+    pub fn find_unresolved_name(&self, broker: BrokerId) -> Option<String> {
         let name = self.shared.address_of(broker)?;
         self.shared.resolver.is_unresolved(&name.host).then_some(name.host)
     }

@@ -17,21 +17,20 @@ use quire_protocol::CollectBTree;
 use quire_protocol::advice::Sentence;
 
 mod accept;
-pub(crate) mod append;
-pub(crate) mod certificates;
+pub mod append;
 mod data_sockets;
 mod lane;
 mod link;
 mod lookup;
 mod message;
 mod paths;
-pub(crate) mod port;
+pub mod port;
 mod probe;
 mod releases;
 mod routes;
 #[cfg(test)]
 mod tests;
-pub(crate) mod updates;
+pub mod updates;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -42,6 +41,16 @@ use std::time::Duration;
 
 use quinn::{Endpoint, RecvStream, SendStream};
 use quire_base::log_throttle::LogThrottle;
+use quire_node::config::HostPort;
+use quire_node::net::closable::SocketGuard;
+use quire_node::net::endpoint;
+use quire_node::net::endpoint::close_code;
+use quire_node::net::reset::ResetKey;
+use quire_node::net::sockets::Sockets;
+use quire_node::tls::clients::BrokerCertificate;
+use quire_node::tls::issuers::TlsError;
+use quire_node::tls::peers::{PeerTls, RevokedSerials};
+use quire_node::tls::trust::Trust;
 use quire_protocol::rpc::peer::{self, request, response};
 use quire_protocol::stream::StreamKind;
 use quire_protocol::sync::lock;
@@ -50,42 +59,32 @@ use quire_transport::names::Resolver;
 use tokio::runtime::Handle;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use crate::config::HostPort;
-use crate::net::closable::SocketGuard;
-use crate::net::endpoint;
-use crate::net::endpoint::close_code;
-use crate::net::reset::ResetKey;
-use crate::net::sockets::Sockets;
-use crate::tls::clients::BrokerCertificate;
-use crate::tls::issuers::TlsError;
-use crate::tls::peers::{PeerTls, RevokedSerials};
-use crate::tls::trust::Trust;
 use accept::InboundConnections;
 use data_sockets::DataSockets;
 use lane::Lane;
 use link::Link;
-pub(crate) use paths::PeerPath;
+pub use paths::PeerPath;
 use paths::{PathSample, PathTotals};
-pub(crate) use releases::OldBroker;
+pub use releases::OldBroker;
 use releases::OldBrokers;
 use routes::Routes;
-pub(crate) use routes::{RequestKind, failure, request_kind};
+pub use routes::{RequestKind, failure, request_kind};
 
-pub(crate) struct PeersOptions {
-    pub(crate) broker: BrokerId,
-    pub(crate) cluster_id: String,
+pub struct PeersOptions {
+    pub broker: BrokerId,
+    pub cluster_id: String,
     /// The version that this broker sends in its hello.
-    pub(crate) version: &'static str,
+    pub version: &'static str,
     /// The UDP address that other brokers connect to.
-    pub(crate) listen: SocketAddr,
-    pub(crate) trust: Arc<Trust>,
+    pub listen: SocketAddr,
+    pub trust: Arc<Trust>,
     /// This broker's certificate, which may be renewed at any time.
-    pub(crate) certificate: Arc<BrokerCertificate>,
-    pub(crate) revoked: Arc<RevokedSerials>,
-    pub(crate) reset_key: ResetKey,
-    pub(crate) sockets: Sockets,
+    pub certificate: Arc<BrokerCertificate>,
+    pub revoked: Arc<RevokedSerials>,
+    pub reset_key: ResetKey,
+    pub sockets: Sockets,
     /// The runtime that drives control connections.
-    pub(crate) control: Handle,
+    pub control: Handle,
 }
 
 /// The number of endpoints that outgoing data connections use in turn. One task receives all datagrams of an endpoint, so a follower
@@ -110,7 +109,7 @@ pub enum PeersOpenError {
 
 /// Why a request to another broker failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum PeerError {
+pub enum PeerError {
     #[error("broker {0} is not known")]
     Unknown(BrokerId),
     /// Connecting failed, so the broker has not seen the request.
@@ -128,7 +127,7 @@ pub(crate) enum PeerError {
 
 impl PeerError {
     /// Whether the broker may have processed the request despite the error.
-    pub(crate) fn is_outcome_unknown(&self) -> bool {
+    pub fn is_outcome_unknown(&self) -> bool {
         match self {
             PeerError::Lost { .. } => true,
             PeerError::Failed { code, .. } => code.is_outcome_unknown(),
@@ -139,7 +138,7 @@ impl PeerError {
 
 /// The connections to the other brokers. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct Peers {
+pub struct Peers {
     shared: Arc<PeersInner>,
 }
 
@@ -170,7 +169,7 @@ struct PeersInner {
 }
 
 /// Closes the connections and frees the peer address when it is dropped, even if tasks or handlers still hold a [`Peers`].
-pub(crate) struct PeersGuard(pub(crate) Peers);
+pub struct PeersGuard(pub Peers);
 
 #[derive(Default)]
 struct Links {
@@ -186,7 +185,7 @@ struct Links {
 impl Peers {
     /// Binds the sockets. No connection is accepted before [`Peers::serve`]. Call it on the runtime that must
     /// drive data connections. Fails if an address or the certificates cannot be used.
-    pub(crate) fn open(options: PeersOptions) -> Result<Peers, PeersOpenError> {
+    pub fn open(options: PeersOptions) -> Result<Peers, PeersOpenError> {
         let tls = PeerTls::new(&options.trust, &options.certificate, &options.revoked)?;
         let listening = |source| PeersOpenError::Listen { address: options.listen, source };
         // An endpoint is driven by the runtime on which it is created.
@@ -231,36 +230,36 @@ impl Peers {
     }
 
     /// Starts accepting connections from other brokers.
-    pub(crate) fn serve(&self) {
+    pub fn serve(&self) {
         self.shared.routes().is_serving = true;
         let _on_control = self.shared.control.enter();
         quire_base::threads::spawn_task("accept-peers", accept::accept_all(Arc::clone(&self.shared)));
     }
 
     /// This broker's id.
-    pub(crate) fn own_id(&self) -> BrokerId {
+    pub fn own_id(&self) -> BrokerId {
         self.shared.broker
     }
 
     /// The UDP address that other brokers connect to.
-    pub(crate) fn address(&self) -> SocketAddr {
+    pub fn address(&self) -> SocketAddr {
         self.shared.address
     }
 
     /// Overrides addresses that are out of date in the metadata.
-    pub(crate) fn override_addresses(&self, moved: &[(BrokerId, HostPort)]) {
+    pub fn override_addresses(&self, moved: &[(BrokerId, HostPort)]) {
         let mut links = self.shared.links();
         links.addresses.extend(moved.iter().cloned());
         links.moved.extend(moved.iter().cloned());
     }
 
     /// Sets the addresses to try for a broker that fails at its known address.
-    pub(crate) fn set_fallback_addresses(&self, candidates: &[HostPort]) {
+    pub fn set_fallback_addresses(&self, candidates: &[HostPort]) {
         self.shared.links().candidates = candidates.to_vec();
     }
 
     /// The smoothed round trip of each open control connection.
-    pub(crate) fn round_trips(&self) -> BTreeMap<BrokerId, Duration> {
+    pub fn round_trips(&self) -> BTreeMap<BrokerId, Duration> {
         let links = self.shared.links();
         let control = links.links.iter().filter(|((_, lane, _), _)| *lane == Lane::Control);
         control
@@ -269,7 +268,7 @@ impl Peers {
     }
 
     /// The datagram size and the packet counts of the path to each broker that this one has been connected with.
-    pub(crate) fn paths(&self) -> BTreeMap<BrokerId, PeerPath> {
+    pub fn paths(&self) -> BTreeMap<BrokerId, PeerPath> {
         // The lock is taken first, so that concurrent scrapes add their samples in order.
         let mut totals = lock(&self.shared.paths);
         let mut samples = self.shared.accepted.path_samples();
@@ -284,7 +283,7 @@ impl Peers {
     }
 
     /// The brokers that this one currently fails to connect to, each with the reason.
-    pub(crate) fn unreachable_brokers(&self) -> BTreeMap<BrokerId, String> {
+    pub fn unreachable_brokers(&self) -> BTreeMap<BrokerId, String> {
         let links = self.shared.links();
         links
             .links
@@ -294,23 +293,23 @@ impl Peers {
     }
 
     /// Returns a broker whose last hello was refused because of its release.
-    pub(crate) fn old_broker(&self) -> Option<OldBroker> {
+    pub fn old_broker(&self) -> Option<OldBroker> {
         self.shared.old_brokers.first()
     }
 
     /// Whether the last attempt to open a control connection to the broker has failed, a moment ago.
-    pub(crate) fn fails_to_reach(&self, broker: BrokerId) -> bool {
+    pub fn fails_to_reach(&self, broker: BrokerId) -> bool {
         let links = self.shared.links();
         links.links.get(&(broker, Lane::Control, 0)).is_some_and(|link| link.recent_failure().is_some())
     }
 
     /// Returns once the runtime of the control connections has run a task, or has ended.
-    pub(crate) async fn ping_control_thread(&self) {
+    pub async fn ping_control_thread(&self) {
         let _ = self.shared.control.spawn(async {}).await;
     }
 
     /// Sets a broker's address. A working connection is kept.
-    pub(crate) fn set_address(&self, broker: BrokerId, address: HostPort) {
+    pub fn set_address(&self, broker: BrokerId, address: HostPort) {
         let mut links = self.shared.links();
         if links.moved.get(&broker).is_some_and(|moved| *moved != address) {
             return;
@@ -325,7 +324,7 @@ impl Peers {
     }
 
     /// Forgets a broker, and ends all connections with it.
-    pub(crate) fn forget(&self, broker: BrokerId) {
+    pub fn forget(&self, broker: BrokerId) {
         let mut links = self.shared.links();
         links.addresses.remove(&broker);
         links.to_broker(broker).for_each(|link| link.close(close_code(ErrorCode::NotAuthorized), b"removed"));
@@ -344,7 +343,7 @@ impl Peers {
 
     /// Sends a request to a broker, which may be this one, and waits for the response up to `time_limit`. Long messages get more time.
     /// On failure, [`PeerError::is_outcome_unknown`] shows whether it may have been processed.
-    pub(crate) async fn call(
+    pub async fn call(
         &self,
         to: BrokerId,
         request: request::Body,
@@ -359,7 +358,7 @@ impl Peers {
 
     /// Like [`Peers::call`], but on a data connection of its own. These requests grow with the clients' load, and
     /// must neither delay heartbeats nor wait behind replication.
-    pub(crate) async fn call_for_clients(
+    pub async fn call_for_clients(
         &self,
         to: BrokerId,
         request: request::Body,
@@ -435,7 +434,7 @@ impl Peers {
 
     /// Opens a data stream. `spread`, such as a shard index, selects the connection, so that streams can run
     /// on different cores. Fails if there is no connection.
-    pub(crate) async fn open_stream(
+    pub async fn open_stream(
         &self,
         to: BrokerId,
         kind: StreamKind,
@@ -456,7 +455,7 @@ impl Peers {
     }
 
     /// Closes every connection and endpoint, and gives the other brokers time to receive that.
-    pub(crate) async fn close(&self) {
+    pub async fn close(&self) {
         self.shared.close_connections();
         let idle = async {
             for endpoint in self.shared.endpoints() {

@@ -7,11 +7,11 @@ use quire_protocol::BrokerId;
 
 /// The network path to one broker, over all connections in both directions.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct PeerPath {
+pub struct PeerPath {
     /// The largest UDP payload that an open connection has found to pass (bytes).
-    pub(crate) datagram_bytes: Option<u16>,
-    pub(crate) sent_packets: u64,
-    pub(crate) lost_packets: u64,
+    pub datagram_bytes: Option<u16>,
+    pub sent_packets: u64,
+    pub lost_packets: u64,
 }
 
 /// One open connection's counters.

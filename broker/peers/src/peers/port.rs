@@ -8,10 +8,9 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use quire_node::config::NetworkConfig;
 use quire_storage::disk::Disk;
 use quire_storage::small_file::{self, Format, LoadError};
-
-use crate::config::NetworkConfig;
 
 const PEER_PORT_FILE: &str = "peer-port";
 const PORT_LEN: usize = 2;
@@ -20,14 +19,14 @@ const LOOPBACK: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 
 /// The file that stores the UDP port on which other brokers reach this broker.
 #[derive(Debug, Clone)]
-pub(crate) struct PeerPort {
-    pub(crate) disk: Arc<dyn Disk>,
-    pub(crate) dir: PathBuf,
+pub struct PeerPort {
+    pub disk: Arc<dyn Disk>,
+    pub dir: PathBuf,
 }
 
 impl PeerPort {
     /// Returns the address on which to listen for other brokers; blocks on file I/O for the stored port.
-    pub(crate) fn address(&self, network: &NetworkConfig) -> io::Result<SocketAddr> {
+    pub fn address(&self, network: &NetworkConfig) -> io::Result<SocketAddr> {
         if network.has_explicit_peer_listen() {
             small_file::remove(&*self.disk, &self.dir, PEER_PORT_FILE)?;
             return Ok(network.peer_listen);
@@ -40,14 +39,14 @@ impl PeerPort {
     }
 
     /// Picks a free port, and stores it for later starts. Blocking.
-    pub(crate) fn pick_free(&self) -> io::Result<SocketAddr> {
+    pub fn pick_free(&self) -> io::Result<SocketAddr> {
         let free = UdpSocket::bind(SocketAddr::new(LOOPBACK, 0))?.local_addr()?;
         small_file::replace(&*self.disk, &self.dir, PEER_PORT_FILE, FILE_FORMAT, &free.port().to_le_bytes())?;
         Ok(free)
     }
 
     /// Loads the stored port, or picks a new one if the file is damaged. Blocking.
-    pub(crate) fn load(&self) -> io::Result<Option<u16>> {
+    pub fn load(&self) -> io::Result<Option<u16>> {
         match small_file::load(&*self.disk, &self.dir, PEER_PORT_FILE, FILE_FORMAT) {
             Ok(body) => match <[u8; PORT_LEN]>::try_from(&body[..]) {
                 Ok(port) => Ok(Some(u16::from_le_bytes(port))),
@@ -64,10 +63,10 @@ impl PeerPort {
 
 #[cfg(test)]
 mod tests {
+    use quire_node::config::Config;
     use quire_storage::disk::SimDisk;
 
     use super::*;
-    use crate::config::Config;
 
     #[test]
     fn stored_port_is_kept_until_an_address_is_configured() {

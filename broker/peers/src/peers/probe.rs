@@ -14,7 +14,7 @@ use super::Peers;
 
 impl Peers {
     /// Whether the broker's host reports within `time_limit` that nothing listens, at each of the broker's addresses.
-    pub(crate) async fn is_port_closed(&self, broker: BrokerId, time_limit: Duration) -> bool {
+    pub async fn is_port_closed(&self, broker: BrokerId, time_limit: Duration) -> bool {
         let own = self.shared.address.ip();
         let probing = async {
             let name = self.shared.address_of(broker).filter(|_| self.shared.has_system_sockets)?;

@@ -28,12 +28,13 @@ pub(super) struct Routes {
 }
 
 /// The variant of [`request::Body`] that holds an `R`.
-pub(crate) struct RequestKind<R> {
-    pub(crate) wrap: fn(R) -> request::Body,
-    pub(crate) extract: fn(request::Body) -> R,
+pub struct RequestKind<R> {
+    pub wrap: fn(R) -> request::Body,
+    pub extract: fn(request::Body) -> R,
 }
 
 /// Returns the [`RequestKind`] with this name.
+#[macro_export]
 macro_rules! request_kind {
     ($variant:ident) => {
         $crate::peers::RequestKind {
@@ -45,12 +46,12 @@ macro_rules! request_kind {
         }
     };
 }
-pub(crate) use request_kind;
+pub use request_kind;
 
 impl Peers {
     /// Serves one kind of request from now on. `respond` gets a clone of `state`, the authenticated sender, and its untrusted request.
     /// It runs on the runtime of the connection, so slow work must move off the control runtime.
-    pub(crate) fn register<S, R, F>(&self, kind: RequestKind<R>, state: S, respond: fn(S, BrokerId, R) -> F)
+    pub fn register<S, R, F>(&self, kind: RequestKind<R>, state: S, respond: fn(S, BrokerId, R) -> F)
     where
         S: Clone + Send + Sync + 'static,
         R: Default + 'static,
@@ -83,6 +84,6 @@ impl PeersInner {
 }
 
 /// Returns the response for a request that has failed.
-pub(crate) fn failure(code: ErrorCode, message: impl Into<Sentence>) -> response::Body {
+pub fn failure(code: ErrorCode, message: impl Into<Sentence>) -> response::Body {
     response::Body::Failure(Failure::new(code, message))
 }

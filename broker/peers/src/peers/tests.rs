@@ -4,16 +4,16 @@ use std::assert_matches;
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use quire_node::tls::authority::{Authority, Subject, new_key};
+use quire_node::tls::certificates::Identity;
+use quire_node::tls::peers::{PeerIdentity, broker_subject};
+use quire_node::tls::trust::Trust;
 use quire_protocol::rpc::peer::{HeartbeatRequest, HeartbeatResponse};
 use rcgen::ExtendedKeyUsagePurpose;
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 
 use super::*;
-use crate::tls::authority::{Authority, Subject, new_key};
-use crate::tls::certificates::Identity;
-use crate::tls::peers::{PeerIdentity, broker_subject};
-use crate::tls::trust::Trust;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 const CLUSTER_ID: &str = "c1";
@@ -403,7 +403,7 @@ async fn an_ipv6_socket_reaches_a_broker_on_ipv4() {
 #[ignore = "needs IPv6"]
 async fn a_broker_on_the_ipv6_wildcard_reaches_both_families() {
     // Bind the wildcard address on the loopback device only.
-    let sockets = crate::net::sockets::Sockets::new(|address| {
+    let sockets = quire_node::net::sockets::Sockets::new(|address| {
         let socket = socket2::Socket::new(socket2::Domain::for_address(address), socket2::Type::DGRAM, None)?;
         socket.bind_device(Some(b"lo"))?;
         socket.set_only_v6(false)?;

@@ -5,14 +5,14 @@ use std::sync::Arc;
 
 use quire_engine::controller::Image;
 use quire_host::metadata_log::Metadata;
+use quire_node::config::HostPort;
+use quire_node::tls::peers::RevokedSerials;
 use quire_protocol::{BrokerId, CollectBTree};
 
 use super::Peers;
-use crate::config::HostPort;
-use crate::tls::peers::RevokedSerials;
 
 /// Keeps the connections to other brokers in line with the metadata, until the metadata is closed.
-pub(crate) async fn sync_with_metadata(metadata: impl Metadata, peers: Peers, revoked: Arc<RevokedSerials>) {
+pub async fn sync_with_metadata(metadata: impl Metadata, peers: Peers, revoked: Arc<RevokedSerials>) {
     let mut images = metadata.changes();
     let mut known = BTreeSet::new();
     loop {

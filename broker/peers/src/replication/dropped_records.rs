@@ -4,11 +4,10 @@ use std::sync::Arc;
 
 use quire_engine::controller::Request;
 use quire_host::metadata_log::Metadata;
+use quire_node::findings::Finding;
+use quire_node::health_checks::Check;
 use quire_protocol::{BrokerId, LeaderEpoch, TopicPartition};
 use quire_shard::{Event, Router};
-
-use crate::findings::Finding;
-use crate::health_checks::Check;
 
 /// The follower keeps its records until the event is stored, and repeats the request after a failure.
 pub(super) async fn report(

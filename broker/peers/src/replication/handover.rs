@@ -11,7 +11,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::peers::{Peers, failure, request_kind};
 
-pub(crate) fn serve(peers: &Peers, partitions: LatePartitions) {
+pub fn serve(peers: &Peers, partitions: LatePartitions) {
     peers.register(request_kind!(Handover), partitions, |partitions, _, request| async move {
         let only = partition_id(&request.topic_id, request.partition);
         let leaving = request
@@ -35,7 +35,7 @@ pub(crate) fn serve(peers: &Peers, partitions: LatePartitions) {
 ///
 /// The controller announces only the leaderships that it moves during the drain. The others move when the broker is fenced, which may be
 /// as late as the next start of the cluster.
-pub(crate) async fn announce_stop(router: Router, time: Duration) -> JoinSet<()> {
+pub async fn announce_stop(router: Router, time: Duration) -> JoinSet<()> {
     let announcement = router.announce_handover(None, LeavingPartitions::new());
     if timeout(time.min(limits::HANDOVER_WAIT_MAX), announcement).await.is_err() {
         tracing::warn!(

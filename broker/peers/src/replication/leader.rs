@@ -38,12 +38,7 @@ enum StreamEnd {
 }
 
 /// Serves a stream that `follower` opened, until it ends.
-pub(crate) async fn serve(
-    partitions: Partitions,
-    follower: BrokerId,
-    mut send: SendStream,
-    recv: RecvStream,
-) {
+pub async fn serve(partitions: Partitions, follower: BrokerId, mut send: SendStream, recv: RecvStream) {
     // Each read locks the connection, and a message takes three.
     let mut recv = BufReader::new(recv);
     let link = Arc::new(Downlink::measured(follower, partitions.health()));

@@ -16,7 +16,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Waits until the logs of all in-sync followers start at these offsets or later. Returns the partitions in which one does not
 /// at the deadline.
-pub(crate) async fn wait_for_log_starts(
+pub async fn wait_for_log_starts(
     peers: &Peers,
     metadata: &dyn Metadata,
     topic: TopicId,
@@ -66,7 +66,7 @@ async fn wait_for_follower(
 }
 
 /// Reports this broker's log starts, and 0 for a log that is not open.
-pub(crate) fn serve(peers: &Peers, partitions: LatePartitions) {
+pub fn serve(peers: &Peers, partitions: LatePartitions) {
     peers.register(request_kind!(LogStarts), partitions, |partitions, _, request| async move {
         respond(partitions.get(), &request)
     });

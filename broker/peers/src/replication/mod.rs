@@ -5,9 +5,9 @@
 
 mod dropped_records;
 mod follower;
-pub(crate) mod handover;
+pub mod handover;
 mod leader;
-pub(crate) mod log_starts;
+pub mod log_starts;
 mod memory;
 mod proposals;
 mod repair;
@@ -30,7 +30,7 @@ use crate::replication::memory::FrameMemory;
 use crate::replication::proposals::{propose_isr_change, report_suspect_leader};
 
 /// Starts serving followers, and carries out the shards' requests. The task ends with the shards.
-pub(crate) fn start(
+pub fn start(
     peers: Peers,
     metadata: Arc<dyn Metadata>,
     partitions: Partitions,

@@ -1,6 +1,6 @@
 //! Collects disk usage from the brokers, for planning replica moves.
 
-pub(crate) mod topic_logs;
+pub mod topic_logs;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -9,21 +9,21 @@ use std::time::Duration;
 use quire_base::tasks::{blocking, join_all};
 use quire_engine::controller::Image;
 use quire_engine::controller::brokers::usage::{DiskSpace, Usage};
+use quire_node::process;
 use quire_protocol::rpc::peer::{ReplicaSize, UsageRequest, UsageResponse, request, response};
 use quire_protocol::{BrokerId, CollectBTree, PartitionIndex, TopicId, TopicPartition, limits};
 use quire_shard::{LatePartitions, Partitions};
 
 use crate::peers::{Peers, request_kind};
-use crate::process;
 
 const RESPONSE_TIME_MAX: Duration = Duration::from_secs(2);
 /// An upper bound on a log's size, so that sums of reported sizes cannot overflow.
 const LOG_BYTES_MAX: u64 = limits::SEGMENT_BYTES_MAX * limits::SEGMENTS_MAX as u64;
 
-pub(crate) type ReplicaSizes = BTreeMap<(TopicPartition, BrokerId), u64>;
+pub type ReplicaSizes = BTreeMap<(TopicPartition, BrokerId), u64>;
 
 /// Queries all unfenced brokers. Omits those that do not respond.
-pub(crate) async fn collect_disk_usage(peers: &Peers, image: &Image) -> (Usage, ReplicaSizes) {
+pub async fn collect_disk_usage(peers: &Peers, image: &Image) -> (Usage, ReplicaSizes) {
     let ask = |broker| async move {
         (broker, peers.call(broker, request::Body::Usage(UsageRequest::default()), RESPONSE_TIME_MAX).await)
     };
@@ -48,7 +48,7 @@ pub(crate) async fn collect_disk_usage(peers: &Peers, image: &Image) -> (Usage, 
 }
 
 /// Reports this broker's usage. A starting broker reports its disk and no replicas.
-pub(crate) fn serve(peers: &Peers, data_dir: PathBuf, partitions: LatePartitions) {
+pub fn serve(peers: &Peers, data_dir: PathBuf, partitions: LatePartitions) {
     peers.register(request_kind!(Usage), (data_dir, partitions), |(data_dir, partitions), _, request| {
         blocking(move || {
             let disk = process::disk_space(&data_dir).unwrap_or_default();

@@ -17,7 +17,7 @@ use crate::peers::Peers;
 const RESPONSE_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// The logs that their leaders have reported.
-pub(crate) struct TopicLogs(BTreeMap<TopicPartition, LeaderLog>);
+pub struct TopicLogs(BTreeMap<TopicPartition, LeaderLog>);
 
 struct LeaderLog {
     offsets: Range<Offset>,
@@ -25,7 +25,7 @@ struct LeaderLog {
 }
 
 impl TopicLogs {
-    pub(crate) async fn collect(peers: &Peers, topics: &[&Topic]) -> TopicLogs {
+    pub async fn collect(peers: &Peers, topics: &[&Topic]) -> TopicLogs {
         let mut leaders = BTreeMap::new();
         for topic in topics {
             leaders.extend(
@@ -66,7 +66,7 @@ impl TopicLogs {
     }
 
     /// Returns `None` unless every partition was reported. Each follower counts as much as its leader.
-    pub(crate) fn size(&self, topic: &Topic) -> Option<TopicSize> {
+    pub fn size(&self, topic: &Topic) -> Option<TopicSize> {
         let mut size = TopicSize::default();
         for (id, partition) in topic.partition_ids().zip(&topic.partitions) {
             let LeaderLog { offsets, bytes } = self.0.get(&id)?;
@@ -76,7 +76,7 @@ impl TopicLogs {
         Some(size)
     }
 
-    pub(crate) fn offsets(&self, topic: &Topic) -> LogOffsets {
+    pub fn offsets(&self, topic: &Topic) -> LogOffsets {
         topic
             .partition_ids()
             .filter_map(|id| Some((id.partition, self.0.get(&id)?.offsets.clone())))

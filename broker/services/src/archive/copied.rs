@@ -7,15 +7,15 @@ use std::time::Duration;
 
 use quire_base::tasks::{blocking, join_all};
 use quire_host::metadata_log::Metadata;
+use quire_node::findings::{Finding, Reporter};
+use quire_node::health_checks::Check;
+use quire_node::shutdown::Stopping;
 use quire_protocol::advice::Sentence;
 use quire_protocol::rpc::peer::{ArchiveStatusRequest, request, response};
 use quire_protocol::{BrokerId, command, sentence};
 use tokio::time::sleep;
 
 use super::Archive;
-use crate::findings::{Finding, Reporter};
-use crate::health_checks::Check;
-use crate::shutdown::Stopping;
 
 pub(super) const COPIED: &str = "a broker on a copied data directory uploads and deletes nothing";
 const POLL_INTERVAL: Duration = Duration::from_secs(1);

@@ -9,13 +9,13 @@ use quire_base::random::random;
 use quire_base::tasks::join_all;
 use quire_engine::controller::Request;
 use quire_host::metadata_log::Metadata;
+use quire_peers::peers::{PeerError, failure, request_kind};
 use quire_protocol::rpc::peer::{ArchiveProbeRequest, ArchiveProbeResponse, request, response};
 use quire_protocol::{BrokerId, ErrorCode, sentence};
 use quire_shard::error::{RequestError, Result};
 use tokio::time::timeout;
 
 use super::Archive;
-use crate::peers::{PeerError, failure, request_kind};
 
 /// The longest wait for one request, so that the client receives the cause and not its own timeout.
 const REQUEST_TIME_MAX: Duration = Duration::from_secs(8);
@@ -24,7 +24,7 @@ const SAMPLED_MANIFESTS: usize = 3;
 
 impl Archive {
     /// Can be repeated, which also replaces a marker that was removed, and hands the archive to copied data directories.
-    pub(crate) async fn enable(&self) -> Result<()> {
+    pub async fn enable(&self) -> Result<()> {
         let bucket = self.unguarded_bucket()?;
         let probe = u64::from_le_bytes(random());
         self.check_same_bucket(bucket).await?;

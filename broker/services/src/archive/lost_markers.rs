@@ -45,7 +45,7 @@ pub(super) async fn run(archive: &Archive) {
 }
 
 /// Returns the head if it has the first record of a transaction that this partition must end. A mirror gets its markers from the source.
-pub(crate) fn head_with_outcome(partition: &PartitionHandle, first_offset: Offset) -> Option<ArchiveHead> {
+pub fn head_with_outcome(partition: &PartitionHandle, first_offset: Offset) -> Option<ArchiveHead> {
     let head = partition.archive_head().filter(|head| (head.start..head.end).contains(&first_offset))?;
     (partition.mirror_state() == MirrorState::Writable).then(|| ArchiveHead::clone(&head))
 }

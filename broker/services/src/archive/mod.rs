@@ -3,39 +3,38 @@
 mod catalog_task;
 mod copied;
 mod enable;
-pub(crate) mod lost_markers;
+pub mod lost_markers;
 mod on_disk;
 mod presence;
-pub(crate) mod reader;
+pub mod reader;
 mod refill;
-pub(crate) mod restore;
+pub mod restore;
 mod rewind;
-pub(crate) mod status;
+pub mod status;
 mod uploader;
 mod watched;
 
 use std::sync::Arc;
 use std::time::Duration;
 
+pub use catalog_task::CheckpointState;
 use quire_archive::Bucket;
 use quire_base::tasks::spawn;
+use quire_cluster::cluster::ClusterView;
 use quire_host::catalog_writer::object_grace;
 use quire_host::clock::SystemClock;
+use quire_node::config::Config;
+use quire_node::directory_mark::DirectoryMark;
+use quire_node::shutdown::Stopping;
+use quire_peers::coordinator::Coordinators;
 use quire_protocol::ErrorCode;
 use quire_protocol::archive_job::UploadLimits;
 use quire_shard::Partitions;
 use quire_shard::error::{RequestError, Result};
-
-use crate::cluster::ClusterView;
-use crate::config::Config;
-use crate::coordinator::Coordinators;
-use crate::directory_mark::DirectoryMark;
-use crate::shutdown::Stopping;
-pub(crate) use catalog_task::CheckpointState;
 use watched::WatchedBucket;
 
 /// The state that a broker's tasks for the archive share.
-pub(crate) struct Archive {
+pub struct Archive {
     cluster: ClusterView,
     /// The first part of the names that this cluster writes.
     cluster_id: Arc<str>,
@@ -43,7 +42,7 @@ pub(crate) struct Archive {
     coordinators: Coordinators,
     restore_points: Arc<crate::restore_point::RestorePoints>,
     catalog_state: catalog_task::CatalogState,
-    pub(crate) reader: Arc<reader::ArchiveReader>,
+    pub reader: Arc<reader::ArchiveReader>,
     restores: restore::Restores,
     rewinds: rewind::Rewinds,
     clock: SystemClock,
@@ -61,19 +60,19 @@ pub(crate) struct Archive {
 }
 
 /// The parts of the broker that the archive uses.
-pub(crate) struct ArchiveOptions<'a> {
-    pub(crate) settings: &'a Config,
-    pub(crate) cluster: &'a ClusterView,
-    pub(crate) cluster_id: &'a str,
-    pub(crate) mark: Arc<DirectoryMark>,
-    pub(crate) partitions: Partitions,
-    pub(crate) coordinators: Coordinators,
-    pub(crate) restore_points: Arc<crate::restore_point::RestorePoints>,
-    pub(crate) clock: SystemClock,
+pub struct ArchiveOptions<'a> {
+    pub settings: &'a Config,
+    pub cluster: &'a ClusterView,
+    pub cluster_id: &'a str,
+    pub mark: Arc<DirectoryMark>,
+    pub partitions: Partitions,
+    pub coordinators: Coordinators,
+    pub restore_points: Arc<crate::restore_point::RestorePoints>,
+    pub clock: SystemClock,
 }
 
 /// Starts the tasks. They use the bucket only once the archive is enabled.
-pub(crate) fn start(options: ArchiveOptions<'_>, stopping: &Stopping) -> Arc<Archive> {
+pub fn start(options: ArchiveOptions<'_>, stopping: &Stopping) -> Arc<Archive> {
     let ArchiveOptions {
         settings,
         cluster,

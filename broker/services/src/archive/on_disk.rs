@@ -10,7 +10,7 @@ use super::status::PARTITIONS_AT_ONCE;
 impl Archive {
     /// Returns whether every archived record of the topic is also on disk. Only the leaders are asked, because a follower deletes
     /// nothing that its leader still has.
-    pub(crate) async fn is_on_disk(&self, image: &Image, topic: &Topic) -> Result<bool, RequestError> {
+    pub async fn is_on_disk(&self, image: &Image, topic: &Topic) -> Result<bool, RequestError> {
         let archived =
             topic.partition_ids().filter(|id| image.archive_head(*id).is_some_and(|head| !head.is_empty()));
         let archived = Vec::from_iter(archived);

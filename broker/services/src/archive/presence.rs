@@ -10,6 +10,9 @@ use quire_base::threads;
 use quire_engine::archive::presence::PresenceWatch;
 use quire_host::clock::Clock;
 use quire_host::metadata_log::Metadata;
+use quire_node::findings::{Finding, Reporter};
+use quire_node::health_checks::Check;
+use quire_node::shutdown::Stopping;
 use quire_protocol::archive::Renewal;
 use quire_protocol::{command, sentence};
 use tokio::sync::watch;
@@ -17,9 +20,6 @@ use tokio::time::{sleep, timeout};
 
 use super::Archive;
 use super::watched::WatchedBucket;
-use crate::findings::{Finding, Reporter};
-use crate::health_checks::Check;
-use crate::shutdown::Stopping;
 
 pub(super) const CONFLICT: &str = "another cluster runs on copies of this cluster's data directories, and uses the same bucket; \
     neither deletes objects or stores restore points until you stop the copy";
@@ -66,7 +66,7 @@ impl Presence {
 
 impl Archive {
     /// Waits until a stopping broker has removed its presence.
-    pub(crate) async fn wait_until_left(&self) {
+    pub async fn wait_until_left(&self) {
         let mut is_present = self.presence.is_present.subscribe();
         let _ = timeout(LEAVE_TIME_MAX, is_present.wait_for(|is_present| !is_present)).await;
     }

@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use quire_archive::Bucket;
 use quire_host::metadata_log::Metadata;
+use quire_node::shutdown::Stopping;
 use quire_shard::{Event, RefillData, RefillRequest, fetch_refill};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
 use super::Archive;
-use crate::shutdown::Stopping;
 
 /// The most responses that a broker holds in memory.
 const RESPONSES_MAX: usize = 4;

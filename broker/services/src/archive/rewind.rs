@@ -48,7 +48,7 @@ impl Default for Rewinds {
 
 impl Archive {
     /// Returns a head for each partition whose archive has some of its dropped offsets. The call can be repeated after an error.
-    pub(crate) async fn rewind(&self, topic: &Topic, dropped: &[Range<Offset>]) -> Result<Vec<HeadProposal>> {
+    pub async fn rewind(&self, topic: &Topic, dropped: &[Range<Offset>]) -> Result<Vec<HeadProposal>> {
         let image = self.cluster.metadata.image();
         lock(&self.rewinds.written)
             .retain(|id, (rewind, _)| image.archive_head(*id).is_some_and(|head| **head == rewind.head));

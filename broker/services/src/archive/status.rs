@@ -10,6 +10,10 @@ use quire_engine::controller::Image;
 use quire_host::catalog_writer::outdated_advice;
 use quire_host::clock::Clock;
 use quire_host::metadata_log::Metadata;
+use quire_node::findings::{Finding, Reporter};
+use quire_node::health_checks::Check;
+use quire_node::shutdown::Stopping;
+use quire_peers::peers::{failure, request_kind};
 use quire_protocol::advice::{Advice, Sentence};
 use quire_protocol::rpc::peer::{
     ArchiveProgress, ArchiveStatusRequest, ArchiveStatusResponse, request, response,
@@ -22,13 +26,9 @@ use tokio::time::{sleep, timeout};
 
 use super::Archive;
 use super::watched::BucketState;
-use crate::findings::{Finding, Reporter};
-use crate::health_checks::Check;
-use crate::peers::{failure, request_kind};
-use crate::shutdown::Stopping;
 
 /// The partitions of one request. Each adds at most one error text to the response.
-pub(crate) const PARTITIONS_AT_ONCE: usize = 1024;
+pub const PARTITIONS_AT_ONCE: usize = 1024;
 const _: () = assert!(2 * PARTITIONS_AT_ONCE * limits::ERROR_TEXT_BYTES_MAX <= limits::RPC_BYTES_MAX);
 const RESPONSE_TIME_MAX: Duration = Duration::from_secs(2);
 const MONITOR_INTERVAL: Duration = Duration::from_secs(2);
@@ -39,29 +39,29 @@ const BUCKET_FAILED: &str = "cannot use the bucket";
 
 /// The responses of the brokers that are not fenced.
 #[derive(Default)]
-pub(crate) struct BrokerReports {
-    pub(crate) partitions: BTreeMap<TopicPartition, ArchiveProgress>,
-    pub(crate) problems: Vec<Sentence>,
+pub struct BrokerReports {
+    pub partitions: BTreeMap<TopicPartition, ArchiveProgress>,
+    pub problems: Vec<Sentence>,
     /// Whether a broker runs on a copied data directory, and changes nothing in the bucket.
-    pub(crate) is_read_only: bool,
+    pub is_read_only: bool,
     /// From the controller: the time of the restore point's oldest topic.
-    pub(crate) restore_time: Option<Timestamp>,
+    pub restore_time: Option<Timestamp>,
 }
 
 /// This broker's bucket, and the archived partitions that it leads.
 #[derive(Default)]
-pub(crate) struct ArchiveSummary {
-    pub(crate) bucket: BucketState,
-    pub(crate) bytes: u64,
-    pub(crate) lag_records: u64,
+pub struct ArchiveSummary {
+    pub bucket: BucketState,
+    pub bytes: u64,
+    pub lag_records: u64,
     /// The longest wait of a record beyond its topic's interval.
-    pub(crate) overdue: Duration,
+    pub overdue: Duration,
     /// The partitions whose archive does not advance, by cause.
-    pub(crate) blocked: BTreeMap<&'static str, usize>,
+    pub blocked: BTreeMap<&'static str, usize>,
     /// On the controller: the age of the restore point's oldest topic, and the most by which an age exceeds its topic's interval.
-    pub(crate) point_age: Option<(Duration, Duration)>,
+    pub point_age: Option<(Duration, Duration)>,
     /// On the controller: the other clusters that use this cluster's folder.
-    pub(crate) other_users: usize,
+    pub other_users: usize,
 }
 
 pub(super) fn start(archive: &Arc<Archive>, mut stopping: Stopping) {
@@ -86,11 +86,7 @@ pub(super) fn start(archive: &Arc<Archive>, mut stopping: Stopping) {
 
 impl Archive {
     /// Asks every broker about its bucket, and about those of the partitions that it leads.
-    pub(crate) async fn collect_reports(
-        &self,
-        image: &Image,
-        partitions: &[TopicPartition],
-    ) -> BrokerReports {
+    pub async fn collect_reports(&self, image: &Image, partitions: &[TopicPartition]) -> BrokerReports {
         let mut led = image.brokers().filter(|it| it.is_active()).map(|it| (it.id, Vec::new())).collect_map();
         let mut reports = BrokerReports::default();
         reports.problems.extend(image.is_behind_archive().then(outdated_advice));
@@ -116,7 +112,7 @@ impl Archive {
     }
 
     /// Returns `None` until the archive is enabled.
-    pub(crate) fn summarize(&self, image: &Image) -> Option<ArchiveSummary> {
+    pub fn summarize(&self, image: &Image) -> Option<ArchiveSummary> {
         image.archive()?;
         let mut summary = ArchiveSummary {
             bucket: self.bucket_state(),
@@ -244,7 +240,7 @@ impl Archive {
 
 impl BrokerReports {
     /// Removes the bucket's own errors, for a caller who is not an administrator.
-    pub(crate) fn redact(&mut self) {
+    pub fn redact(&mut self) {
         let redacted = |problem: &str| {
             let (before, _) = problem.split_once(BUCKET_FAILED)?;
             Some(format!("{before}{BUCKET_FAILED}; administrators see the cause"))

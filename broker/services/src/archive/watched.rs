@@ -20,11 +20,11 @@ use quire_archive::{
 };
 use quire_host::catalog_writer::{OUTDATED, is_ahead};
 use quire_host::metadata_log::Metadata;
+use quire_node::directory_mark::DirectoryMark;
 use quire_protocol::archive_job::UploadCause;
 use quire_protocol::sync::lock;
 
 use super::copied::COPIED;
-use crate::directory_mark::DirectoryMark;
 
 /// A bucket that is full or read-only still serves reads, so other operations do not end a failure for this long.
 const FAILURE_TIME: Duration = Duration::from_secs(120);
@@ -48,11 +48,11 @@ pub(super) struct WatchedBucket {
 }
 
 #[derive(Debug, Clone, Default)]
-pub(crate) struct BucketState {
+pub struct BucketState {
     /// By operation.
-    pub(crate) requests: BTreeMap<&'static str, u64>,
+    pub requests: BTreeMap<&'static str, u64>,
     /// Set while requests fail.
-    pub(crate) failure: Option<String>,
+    pub failure: Option<String>,
     /// The operation and the time of that failure.
     pub(super) failed: Option<(&'static str, Instant)>,
     /// Whether the marker was seen since the last failure.

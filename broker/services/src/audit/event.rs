@@ -16,7 +16,7 @@ pub(super) const LIST_ITEMS_MAX: usize = 100;
 
 /// Something that happened on this broker.
 #[derive(Debug, Clone)]
-pub(crate) struct Event {
+pub struct Event {
     pub(super) summary: Summary,
     details: Map<String, Value>,
     is_truncated: bool,
@@ -37,22 +37,22 @@ pub(super) struct Summary {
 
 /// The client that caused an event. The broker's own events have none.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-pub(crate) struct Origin {
-    pub(crate) principal: Option<String>,
-    pub(crate) address: Option<IpAddr>,
-    pub(crate) protocol: Option<Protocol>,
+pub struct Origin {
+    pub principal: Option<String>,
+    pub address: Option<IpAddr>,
+    pub protocol: Option<Protocol>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum Protocol {
+pub enum Protocol {
     Native,
     Kafka,
 }
 
 /// Decides how a flood is treated. Each kind has its own limits, so a flood of one kind hides no event of another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Kind {
+pub enum Kind {
     /// A change that took effect, or may have. It always gets a record of its own.
     Change,
     Login,
@@ -65,7 +65,7 @@ pub(crate) enum Kind {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum Outcome {
+pub enum Outcome {
     Ok,
     /// The client lacks a permission or valid credentials.
     Refused,
@@ -98,16 +98,16 @@ struct RecordJson<'a> {
 
 impl Event {
     /// Creates a successful event. The action must come from a fixed set.
-    pub(crate) fn new(kind: Kind, action: impl Into<Cow<'static, str>>) -> Event {
+    pub fn new(kind: Kind, action: impl Into<Cow<'static, str>>) -> Event {
         let (origin, action) = (Origin::default(), action.into());
         Summary { kind, origin, action, resource: None, result: Outcome::Ok, error: None }.into()
     }
 
-    pub(crate) fn change(action: &'static str) -> Event {
+    pub fn change(action: &'static str) -> Event {
         Event::new(Kind::Change, action)
     }
 
-    pub(crate) fn by(mut self, origin: Origin) -> Event {
+    pub fn by(mut self, origin: Origin) -> Event {
         let principal = origin.principal.map(|name| self.limit_text(&name));
         let address = origin.address.map(|address| address.to_canonical());
         self.summary.origin = Origin { principal, address, protocol: origin.protocol };
@@ -115,18 +115,18 @@ impl Event {
     }
 
     /// Names the topic, group, user or broker that the event concerns.
-    pub(crate) fn on(mut self, resource: &str) -> Event {
+    pub fn on(mut self, resource: &str) -> Event {
         self.summary.resource = Some(self.limit_text(resource));
         self
     }
 
-    pub(crate) fn without_resource(mut self) -> Event {
+    pub fn without_resource(mut self) -> Event {
         self.summary.resource = None;
         self
     }
 
     /// Adds a detail, unless it is null or empty.
-    pub(crate) fn with_detail(mut self, name: &'static str, value: impl Into<Value>) -> Event {
+    pub fn with_detail(mut self, name: &'static str, value: impl Into<Value>) -> Event {
         let mut value = value.into();
         let is_empty = match &value {
             Value::Array(items) => items.is_empty(),
@@ -141,16 +141,12 @@ impl Event {
     }
 
     /// Adds a list, and builds no more items than the record needs.
-    pub(crate) fn with_list<T: Into<Value>>(
-        self,
-        name: &'static str,
-        items: impl IntoIterator<Item = T>,
-    ) -> Event {
+    pub fn with_list<T: Into<Value>>(self, name: &'static str, items: impl IntoIterator<Item = T>) -> Event {
         self.with_detail(name, items.into_iter().take(LIST_ITEMS_MAX + 1).collect::<Value>())
     }
 
     /// Marks the event as not successful.
-    pub(crate) fn with_failure(mut self, result: Outcome, error: &'static str) -> Event {
+    pub fn with_failure(mut self, result: Outcome, error: &'static str) -> Event {
         self.summary.kind = match (self.summary.kind, result) {
             (Kind::Login, _) => Kind::FailedLogin,
             (Kind::Change | Kind::Commit, Outcome::Refused | Outcome::Failed) => Kind::Rejection,
@@ -202,11 +198,11 @@ impl From<Summary> for Event {
 
 impl Origin {
     /// A client that has not logged in.
-    pub(crate) fn unknown(address: IpAddr, protocol: Protocol) -> Origin {
+    pub fn unknown(address: IpAddr, protocol: Protocol) -> Origin {
         Origin { principal: None, address: Some(address), protocol: Some(protocol) }
     }
 
-    pub(crate) fn with_principal(&self, principal: &str) -> Origin {
+    pub fn with_principal(&self, principal: &str) -> Origin {
         Origin { principal: Some(principal.to_owned()), ..*self }
     }
 }

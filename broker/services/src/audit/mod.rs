@@ -7,11 +7,11 @@
 
 mod event;
 mod flood;
-pub(crate) mod peer;
+pub mod peer;
 mod queue;
 #[cfg(test)]
 mod tests;
-mod writer;
+pub mod writer;
 
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -25,10 +25,10 @@ use tokio::sync::Notify;
 use tokio::time::timeout;
 
 use crate::metrics::Metrics;
-pub(crate) use event::{Event, Kind, Origin, Outcome, Protocol};
+pub use event::{Event, Kind, Origin, Outcome, Protocol};
 use queue::Queue;
-pub(crate) use queue::QueuedRecord;
-pub(crate) use writer::AuditWriter;
+pub use queue::QueuedRecord;
+pub use writer::AuditWriter;
 
 /// A queue of at most this many records has room for the largest change.
 const SHORT_QUEUE_RECORDS: usize = 1024;
@@ -37,7 +37,7 @@ const ROOM_WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// A handle to this broker's queue of audit records. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct AuditLog(Arc<AuditState>);
+pub struct AuditLog(Arc<AuditState>);
 
 struct AuditState {
     queue: Mutex<Queue>,
@@ -52,7 +52,7 @@ struct AuditState {
 
 impl AuditLog {
     /// Creates the queue, with the record that auditing has started.
-    pub(crate) fn start(broker: BrokerId, clock: SystemClock, metrics: &Metrics) -> AuditLog {
+    pub fn start(broker: BrokerId, clock: SystemClock, metrics: &Metrics) -> AuditLog {
         let log = AuditLog(Arc::new(AuditState {
             queue: Mutex::new(Queue::new(broker)),
             changed: Notify::new(),
@@ -67,14 +67,14 @@ impl AuditLog {
         log
     }
 
-    pub(crate) fn record(&self, event: Event) {
+    pub fn record(&self, event: Event) {
         let now = self.0.clock.now();
         self.update(|queue| queue.record(now.time, now.timestamp, event));
         self.0.changed.notify_one();
     }
 
     /// Queues the open counts and the record that auditing stops.
-    pub(crate) fn stop(&self) {
+    pub fn stop(&self) {
         let now = self.0.clock.now().timestamp;
         self.update(|queue| queue.stop(now));
         self.0.changed.notify_one();
@@ -107,7 +107,7 @@ impl AuditLog {
     }
 
     /// Waits until the queue is short, for at most [`ROOM_WAIT_MAX`].
-    pub(crate) async fn wait_for_room(&self) {
+    pub async fn wait_for_room(&self) {
         let draining = async {
             loop {
                 let confirmed = self.0.confirmed.notified();
@@ -121,7 +121,7 @@ impl AuditLog {
     }
 
     /// Returns the records that are not confirmed, oldest first.
-    pub(crate) fn unconfirmed(&self) -> Vec<QueuedRecord> {
+    pub fn unconfirmed(&self) -> Vec<QueuedRecord> {
         self.lock().records().cloned().collect()
     }
 

@@ -1,15 +1,14 @@
 //! Carries batches of audit records to the leader of `__quire_audit`, and appends them there.
 
 use bytes::Bytes;
+use quire_cluster::cluster::ClusterView;
 use quire_host::metadata_log::Metadata;
+use quire_peers::peers::append::{append_as_leader, call_leader};
+use quire_peers::peers::{failure, request_kind};
 use quire_protocol::rpc::peer::{AuditRequest, AuditResponse, request, response};
 use quire_protocol::{AUDIT_TOPIC, PartitionIndex, TopicPartition};
 use quire_shard::error::{RequestError, Result};
 use quire_shard::{LatePartitions, Permit};
-
-use crate::cluster::ClusterView;
-use crate::peers::append::{append_as_leader, call_leader};
-use crate::peers::{failure, request_kind};
 
 /// Sends a batch to the topic's leader, which may be this broker. Returns once it is committed. After an error it may still be.
 pub(super) async fn send_to_leader(cluster: &ClusterView, batch: Bytes) -> Result<()> {
@@ -19,7 +18,7 @@ pub(super) async fn send_to_leader(cluster: &ClusterView, batch: Bytes) -> Resul
 }
 
 /// Serves the requests of all brokers, this one included. The leader does so even if it does not audit.
-pub(crate) fn serve(cluster: &ClusterView, partitions: LatePartitions) {
+pub fn serve(cluster: &ClusterView, partitions: LatePartitions) {
     let state = (cluster.metadata.clone(), partitions);
     cluster.peers.register(request_kind!(Audit), state, |(metadata, late), _, request| async move {
         let appended = async {

@@ -20,12 +20,12 @@ pub(super) const OTHER_BYTES_MAX: usize = 4 << 20;
 const BATCH_BYTES: usize = 128 << 10;
 
 #[derive(Debug, Clone)]
-pub(crate) struct QueuedRecord {
-    pub(crate) timestamp: Timestamp,
-    pub(crate) json: Bytes,
-    pub(crate) is_change: bool,
+pub struct QueuedRecord {
+    pub timestamp: Timestamp,
+    pub json: Bytes,
+    pub is_change: bool,
     /// The principal of a change; `None` for all other records.
-    pub(crate) changed_by: Option<String>,
+    pub changed_by: Option<String>,
 }
 
 #[derive(Debug)]

@@ -8,8 +8,11 @@ use std::time::Duration;
 
 use quire_base::log_throttle::LogThrottle;
 use quire_base::threads;
+use quire_cluster::cluster::ClusterView;
 use quire_engine::controller::{CreateTopic, Request};
 use quire_host::metadata_log::Metadata;
+use quire_node::shutdown::StopBudget;
+use quire_peers::producer_ids::ProducerIds;
 use quire_protocol::backoff::ExponentialBackoff;
 use quire_protocol::batch::{BatchBuilder, Compression, ProducerIdentity, Record};
 use quire_protocol::{AUDIT_TOPIC, CollectBTree, ErrorCode, ProducerEpoch, Sequence, limits};
@@ -18,9 +21,6 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{AuditLog, QueuedRecord, peer};
-use crate::cluster::ClusterView;
-use crate::producer_ids::ProducerIds;
-use crate::shutdown::StopBudget;
 
 const BACKOFF: ExponentialBackoff =
     ExponentialBackoff { first: Duration::from_millis(10), longest: Duration::from_millis(250) };
@@ -32,27 +32,27 @@ const FLUSH_TIME_MAX: Duration = Duration::from_secs(2);
 const LOGGED_RECORDS_MAX: usize = 1000;
 
 /// The running task. Dropping it ends the task, and loses the queue as a crash does.
-pub(crate) struct AuditWriter {
+pub struct AuditWriter {
     log: AuditLog,
     task: JoinHandle<()>,
 }
 
-struct Producer {
-    cluster: ClusterView,
-    ids: Arc<ProducerIds>,
+pub struct Producer {
+    pub cluster: ClusterView,
+    pub ids: Arc<ProducerIds>,
     /// The identity and the next sequence number, once an id is allocated.
-    next: Option<(ProducerIdentity, Sequence)>,
-    warnings: LogThrottle,
+    pub next: Option<(ProducerIdentity, Sequence)>,
+    pub warnings: LogThrottle,
 }
 
 impl AuditWriter {
-    pub(crate) fn start(log: AuditLog, cluster: ClusterView, ids: Arc<ProducerIds>) -> AuditWriter {
+    pub fn start(log: AuditLog, cluster: ClusterView, ids: Arc<ProducerIds>) -> AuditWriter {
         let producer = Producer { cluster, ids, next: None, warnings: LogThrottle::default() };
         AuditWriter { task: threads::spawn_task("audit", producer.run(log.clone())), log }
     }
 
     /// Records the stop and writes the queue. Records that are not committed in time go to the broker's log, changes first.
-    pub(crate) async fn finish(mut self, budget: StopBudget) {
+    pub async fn finish(mut self, budget: StopBudget) {
         self.log.stop();
         let time_max = budget.response_time_left().clamp(budget.closing_message_timeout(), FLUSH_TIME_MAX);
         if timeout(time_max, &mut self.task).await.is_err() {
@@ -96,7 +96,7 @@ impl Producer {
     }
 
     /// Makes one attempt. A repeated attempt sends the same bytes.
-    async fn write(&mut self, records: &[QueuedRecord]) -> Result<()> {
+    pub async fn write(&mut self, records: &[QueuedRecord]) -> Result<()> {
         create_topic_if_missing(&self.cluster.metadata).await?;
         let (producer, sequence) = match self.next {
             Some(known) => known,
@@ -128,7 +128,7 @@ impl Producer {
 }
 
 /// Also fails if another broker creates the topic at the same time. The next attempt then finds it.
-async fn create_topic_if_missing(metadata: &dyn Metadata) -> Result<()> {
+pub async fn create_topic_if_missing(metadata: &dyn Metadata) -> Result<()> {
     if metadata.image().topic_named(AUDIT_TOPIC).is_none() {
         let retention_ms = limits::AUDIT_RETENTION_DEFAULT.as_millis().to_string();
         let topic = CreateTopic {
@@ -141,75 +141,4 @@ async fn create_topic_if_missing(metadata: &dyn Metadata) -> Result<()> {
         tracing::info!(topic = AUDIT_TOPIC, "created for the audit log");
     }
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use futures_util::FutureExt;
-    use quire_protocol::{PartitionIndex, Timestamp, TopicPartition};
-
-    use super::*;
-    use crate::audit::Protocol;
-    use crate::handlers::caller::Caller;
-    use crate::handlers::context::Context;
-    use crate::handlers::topics;
-    use crate::{Broker, Config};
-
-    async fn start(is_audit_enabled: bool) -> anyhow::Result<(Broker, Arc<Context>, tempfile::TempDir)> {
-        let dir = tempfile::tempdir()?;
-        let mut config = Config::new(dir.path());
-        config.is_audit_enabled = is_audit_enabled;
-        let broker = Broker::builder().config(config).data_dir(dir.path()).shards(1).start().await?;
-        let context = Arc::clone(broker.running.context());
-        Ok((broker, context, dir))
-    }
-
-    #[tokio::test]
-    async fn retry_is_appended_once_and_a_gap_starts_a_new_producer() -> anyhow::Result<()> {
-        let (_broker, context, _dir) = start(false).await?;
-        create_topic_if_missing(&*context.metadata).await?;
-        let topic = context.image().topic_named(AUDIT_TOPIC).expect("it was created").id;
-        context.partitions.wait_topic_recorded(topic).await;
-        let partition =
-            context.partitions.leader_replica(TopicPartition { topic, partition: PartitionIndex(0) })?;
-        let records = vec![
-            QueuedRecord {
-                timestamp: Timestamp(1),
-                json: "{}".into(),
-                is_change: true,
-                changed_by: None
-            };
-            2
-        ];
-        let cluster = context.cluster.clone();
-        let ids = context.features.producer_ids.clone();
-        let mut producer = Producer { cluster, ids, next: None, warnings: LogThrottle::default() };
-        producer.write(&records).await?;
-        let before_lost_response = producer.next;
-        producer.write(&records).await?;
-        producer.next = before_lost_response;
-        producer.write(&records).await?;
-        assert_eq!(partition.reader().high_watermark().0, 4);
-
-        producer.next = producer.next.map(|(identity, sequence)| (identity, sequence.plus(10)));
-        assert!(producer.write(&records).await.is_err());
-        producer.write(&records).await?;
-        assert_eq!(partition.reader().high_watermark().0, 6);
-        Ok(())
-    }
-
-    /// The runtime has one thread, so the writer cannot take the record before the test has seen it.
-    #[tokio::test]
-    async fn abandoned_change_is_recorded_as_unknown() -> anyhow::Result<()> {
-        let (_broker, context, _dir) = start(true).await?;
-        let caller =
-            Caller::new(Arc::clone(&context), "admin".into(), [127, 0, 0, 1].into(), Protocol::Kafka);
-        let topic = CreateTopic { name: "flights".into(), partitions: 1, ..CreateTopic::default() };
-        assert!(topics::create(&caller, topic).now_or_never().is_none());
-        let queued =
-            context.features.audit.as_ref().expect("it is enabled").unconfirmed().pop().expect("a record");
-        let record: serde_json::Value = serde_json::from_slice(&queued.json)?;
-        assert_eq!([&record["resource"], &record["result"]], ["flights", "unknown"]);
-        Ok(())
-    }
 }

@@ -1,6 +1,6 @@
 //! Runs unclean elections by log contents: surveys the replicas' logs, and drives the engine's [`election`].
 
-pub(crate) mod report;
+pub mod report;
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
@@ -9,10 +9,12 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Shared};
 use quire_base::tasks::{join_all, spawn};
+use quire_cluster::cluster::{Cluster, ClusterView};
 use quire_engine::controller::image::Partition;
 use quire_engine::controller::partitions::election::{self, UncleanElectionPlan};
 use quire_engine::controller::{Image, Request};
 use quire_host::metadata_log::Metadata;
+use quire_peers::peers::{Peers, failure, request_kind};
 use quire_protocol::contents::LogContents;
 use quire_protocol::rpc::peer::{SurveyRequest, SurveyResponse, request, response};
 use quire_protocol::sync::lock;
@@ -23,9 +25,6 @@ use quire_shard::error::RequestError;
 use quire_shard::{LatePartitions, Partitions};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout};
-
-use crate::cluster::{Cluster, ClusterView};
-use crate::peers::{Peers, failure, request_kind};
 
 /// A broker that has not read its log within this time responds that the survey is pending.
 const SURVEY_WAIT: Duration = Duration::from_secs(1);
@@ -39,7 +38,7 @@ const OFFLINE_REPLICA_WAIT: Duration = Duration::from_secs(30);
 
 /// The result of asking one replica's broker.
 #[derive(Debug, Clone)]
-pub(crate) enum ReplicaSurvey {
+pub enum ReplicaSurvey {
     Read(LogContents),
     /// Its broker is still reading the log, or has not responded.
     Pending,
@@ -49,12 +48,12 @@ pub(crate) enum ReplicaSurvey {
 
 /// The results for all replicas of a partition.
 #[derive(Debug)]
-pub(crate) struct Survey {
+pub struct Survey {
     partition: TopicPartition,
     leader_epoch: LeaderEpoch,
-    pub(crate) replicas: Vec<(BrokerId, ReplicaSurvey)>,
+    pub replicas: Vec<(BrokerId, ReplicaSurvey)>,
     /// `None` while a replica is pending, or if none can lead.
-    pub(crate) plan: Option<UncleanElectionPlan>,
+    pub plan: Option<UncleanElectionPlan>,
 }
 
 type LocalSurvey = Shared<BoxFuture<'static, Result<LogContents, RequestError>>>;
@@ -66,12 +65,12 @@ struct LocalSurveys {
 }
 
 impl Survey {
-    pub(crate) fn is_pending(&self) -> bool {
+    pub fn is_pending(&self) -> bool {
         self.replicas.iter().any(|(_, replica)| matches!(replica, ReplicaSurvey::Pending))
     }
 
     /// Returns the plan's request. The controller rejects it if the partition had a leader since the survey.
-    pub(crate) fn election_request(&self) -> Option<Request> {
+    pub fn election_request(&self) -> Option<Request> {
         let partition = self.partition;
         let leader_epoch = self.leader_epoch;
         Some(Request::ElectReplica { partition, leader: self.plan.as_ref()?.leader, leader_epoch })
@@ -79,7 +78,7 @@ impl Survey {
 }
 
 /// Serves surveys of this broker's logs, and starts the automatic elections.
-pub(crate) fn start(cluster: &mut Cluster, partitions: LatePartitions) {
+pub fn start(cluster: &mut Cluster, partitions: LatePartitions) {
     let readers = Arc::new(Semaphore::new(limits::OPENERS));
     let surveys = Arc::new(LocalSurveys { surveys: Mutex::default(), readers });
     let state = (surveys, cluster.metadata.clone(), partitions);
@@ -94,7 +93,7 @@ pub(crate) fn start(cluster: &mut Cluster, partitions: LatePartitions) {
 }
 
 /// Asks each replica's broker which records its log holds. `None` if there is no such partition.
-pub(crate) async fn survey_replicas(peers: &Peers, image: &Image, id: TopicPartition) -> Option<Survey> {
+pub async fn survey_replicas(peers: &Peers, image: &Image, id: TopicPartition) -> Option<Survey> {
     let partition = image.partition(id)?;
     let leader_epoch = partition.leader_epoch;
     let ask = async |broker: BrokerId| match image.is_active(broker) {

@@ -2,17 +2,16 @@
 
 use std::sync::Arc;
 
+use quire_cluster::cluster::ClusterView;
 use quire_engine::controller::Image;
 use quire_engine::controller::image::Topic;
 use quire_host::metadata_log::Metadata;
+use quire_node::findings::log_event;
+use quire_node::shutdown::Stopping;
 use quire_protocol::{BrokerId, TopicPartition};
 
-use crate::cluster::ClusterView;
-use crate::findings::log_event;
-use crate::shutdown::Stopping;
-
 /// Follows the metadata until the broker stops. `before` precedes the broker's registration, which can cause an election.
-pub(crate) async fn run(cluster: ClusterView, mut before: Arc<Image>, mut stopping: Stopping) {
+pub async fn run(cluster: ClusterView, mut before: Arc<Image>, mut stopping: Stopping) {
     let mut images = cluster.metadata.changes();
 
     loop {

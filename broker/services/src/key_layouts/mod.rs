@@ -14,11 +14,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use quire_base::tasks::blocking;
 use quire_base::threads::spawn_task;
+use quire_cluster::cluster::ClusterView;
 use quire_engine::controller::image::Topic;
 use quire_engine::controller::image::keys::TopicKeys;
 use quire_engine::controller::topics::keys::{self, FoundKeys, KeysReport, KeysRequest};
 use quire_engine::controller::{Feature, Image, Request};
 use quire_host::metadata_log::Metadata;
+use quire_node::shutdown::Stopping;
 use quire_protocol::batch::{self, BatchHeader};
 use quire_protocol::key_hash::{KeyHash, KeyHashes};
 use quire_protocol::key_layout::{KeyCheck, KeyLayout};
@@ -29,8 +31,6 @@ use quire_shard::{Partitions, Permit};
 use tokio::time::{sleep, timeout};
 
 use crate::archive::reader::ArchiveReader;
-use crate::cluster::ClusterView;
-use crate::shutdown::Stopping;
 
 /// A batch waits this long for the controller, which outlasts its failover.
 const STORE_TIME_MAX: Duration = Duration::from_secs(15);
@@ -38,7 +38,7 @@ const STORE_RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// A request does not fail for lack of a layout, so it waits only briefly for the controller.
 const OPTIONAL_PROPOSAL_TIME_MAX: Duration = Duration::from_secs(3);
 
-pub(crate) struct KeyLayouts {
+pub struct KeyLayouts {
     cluster: ClusterView,
     /// The brokers' session timeout.
     session: Duration,
@@ -48,7 +48,7 @@ pub(crate) struct KeyLayouts {
 
 /// The check that a leader runs on the keys of one batch.
 #[derive(Debug, Default)]
-pub(crate) enum KeyWatch {
+pub enum KeyWatch {
     /// No key can change the layout.
     #[default]
     Nothing,
@@ -59,7 +59,7 @@ pub(crate) enum KeyWatch {
 }
 
 impl KeyWatch {
-    pub(crate) fn check_mut(&mut self) -> Option<&mut KeyCheck> {
+    pub fn check_mut(&mut self) -> Option<&mut KeyCheck> {
         match self {
             KeyWatch::Checked { check, .. } => Some(check),
             KeyWatch::Nothing | KeyWatch::Unchecked(_) => None,
@@ -67,12 +67,12 @@ impl KeyWatch {
     }
 
     /// Whether the batch needs [`KeyLayouts::store`] before its append.
-    pub(crate) fn changes_layout(&self) -> bool {
+    pub fn changes_layout(&self) -> bool {
         matches!(self, KeyWatch::Checked { check, known } if !known.covers(&check.layout))
     }
 
     /// Returns the hashes that the batch has not ruled out.
-    pub(crate) fn fitting_hashes(&self) -> KeyHashes {
+    pub fn fitting_hashes(&self) -> KeyHashes {
         match self {
             KeyWatch::Checked { check, .. } => check.layout.hashes,
             KeyWatch::Nothing | KeyWatch::Unchecked(_) => KeyHashes::ALL,
@@ -80,7 +80,7 @@ impl KeyWatch {
     }
 
     /// Returns the permit for the batch's append. A scan waits for the permits of unchecked batches.
-    pub(crate) fn attach_to(self, permit: Permit) -> Permit {
+    pub fn attach_to(self, permit: Permit) -> Permit {
         match self {
             KeyWatch::Unchecked(token) => permit.holding(token),
             KeyWatch::Nothing | KeyWatch::Checked { .. } => permit,
@@ -89,7 +89,7 @@ impl KeyWatch {
 }
 
 impl KeyLayouts {
-    pub(crate) fn start(
+    pub fn start(
         cluster: &ClusterView,
         session: Duration,
         partitions: Partitions,
@@ -103,7 +103,7 @@ impl KeyLayouts {
     }
 
     /// Prepares the check of a batch for this partition.
-    pub(crate) fn watch(&self, id: TopicPartition) -> KeyWatch {
+    pub fn watch(&self, id: TopicPartition) -> KeyWatch {
         watch_in(&self.cluster.metadata.image(), id).unwrap_or_else(|| {
             // A scan that has replaced the token has seen the layout, so the image is read again.
             let token = Arc::clone(&lock(&self.unchecked));
@@ -113,7 +113,7 @@ impl KeyLayouts {
 
     /// Returns once the stored layout covers the keys of this batch, and no broker relies on a hash that they break.
     /// Fails if no controller responds.
-    pub(crate) async fn store(
+    pub async fn store(
         &self,
         id: TopicPartition,
         header: BatchHeader,
@@ -164,7 +164,7 @@ impl KeyLayouts {
     }
 
     /// Stores the hash of a producer, if that can decide the topic's.
-    pub(crate) async fn name_hash(&self, id: TopicId, hash: KeyHash) {
+    pub async fn name_hash(&self, id: TopicId, hash: KeyHash) {
         let request = KeysRequest { id, report: KeysReport::Named(hash) };
         if keys::decide(&self.cluster.metadata.image(), Timestamp::NONE, &request).is_some() {
             let _ = timeout(OPTIONAL_PROPOSAL_TIME_MAX, self.report(id, request.report)).await;
@@ -172,7 +172,7 @@ impl KeyLayouts {
     }
 
     /// Returns once the topic's layout is known, or cannot be known.
-    pub(crate) async fn wait_for_scan(&self, id: TopicId) {
+    pub async fn wait_for_scan(&self, id: TopicId) {
         let is_scanning = |topic: &Arc<Topic>| topic.may_have_key_layout() && topic.key_layout().is_none();
         let has_ended = |image: &Arc<Image>| {
             !image.supports(Feature::KeyLayouts) || !image.topic(id).is_some_and(is_scanning)

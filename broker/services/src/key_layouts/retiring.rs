@@ -7,16 +7,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quire_base::tasks::join_all;
+use quire_cluster::cluster::ClusterView;
 use quire_engine::controller::Image;
 use quire_engine::controller::image::BrokerState;
 use quire_host::metadata_log::Metadata;
+use quire_peers::peers::request_kind;
 use quire_protocol::key_hash::KeyHashes;
 use quire_protocol::rpc::peer::{RetireHashesRequest, RetireHashesResponse, request, response};
 use quire_protocol::{BrokerId, TopicId};
 use tokio::time::{sleep, timeout};
-
-use crate::cluster::ClusterView;
-use crate::peers::request_kind;
 
 /// A broker holds a request this long, unless it gets the metadata.
 const HOLD_TIME_MAX: Duration = Duration::from_millis(500);

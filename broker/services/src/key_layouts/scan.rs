@@ -15,6 +15,7 @@ use quire_engine::controller::image::Topic;
 use quire_engine::controller::topics::keys::KeysReport;
 use quire_engine::controller::{Feature, Image};
 use quire_host::metadata_log::Metadata;
+use quire_node::shutdown::Stopping;
 use quire_protocol::batch::{self, BatchHeader};
 use quire_protocol::frame::{self, FrameHeader};
 use quire_protocol::key_layout::KeyCheck;
@@ -28,7 +29,6 @@ use tokio::time::{Instant, sleep};
 
 use super::{KeyLayouts, found_by, start_check};
 use crate::archive::reader::{ArchiveReader, ArchivedLog};
-use crate::shutdown::Stopping;
 
 const READ_BYTES: usize = 1024 * 1024;
 /// After a whole read, the scans pause for this many times its duration.

@@ -10,7 +10,7 @@ use quire_protocol::limits;
 use quire_protocol::sync::{read_lock, write_lock};
 
 #[derive(Debug)]
-pub(crate) struct KeyedCounters<K>(RwLock<BTreeMap<K, Arc<AtomicU64>>>);
+pub struct KeyedCounters<K>(RwLock<BTreeMap<K, Arc<AtomicU64>>>);
 
 impl<K: Ord + Clone> KeyedCounters<K> {
     pub(super) fn new() -> KeyedCounters<K> {
@@ -19,7 +19,7 @@ impl<K: Ord + Clone> KeyedCounters<K> {
 
     /// Returns the key's counter; cache it on hot paths. Keys beyond the limit are not counted, except one,
     /// which shows as a dropped series.
-    pub(crate) fn for_key<Q>(&self, key: &Q) -> Counter
+    pub fn for_key<Q>(&self, key: &Q) -> Counter
     where
         K: Borrow<Q>,
         Q: Ord + ToOwned<Owned = K> + ?Sized,
@@ -35,19 +35,19 @@ impl<K: Ord + Clone> KeyedCounters<K> {
     }
 
     /// Removes the keys that no longer exist.
-    pub(crate) fn retain(&self, exists: impl Fn(&K) -> bool) {
+    pub fn retain(&self, exists: impl Fn(&K) -> bool) {
         write_lock(&self.0).retain(|key, _| exists(key));
     }
 
     /// At the limit, removes the keys whose counter is not in use. They restart from 0 when they return.
-    pub(crate) fn evict_unused(&self) {
+    pub fn evict_unused(&self) {
         let mut counters = write_lock(&self.0);
         if counters.len() > limits::METRIC_SERIES_MAX {
             counters.retain(|_, counter| Arc::strong_count(counter) > 1);
         }
     }
 
-    pub(crate) fn values(&self) -> Vec<(K, u64)> {
+    pub fn values(&self) -> Vec<(K, u64)> {
         let counters = read_lock(&self.0);
         counters.iter().map(|(key, count)| (key.clone(), count.load(Ordering::Relaxed))).collect()
     }

@@ -14,7 +14,7 @@ use quire_protocol::TopicId;
 use quire_shard::ShardMetrics;
 
 use keyed::KeyedCounters;
-pub(crate) use page::Page;
+pub use page::Page;
 
 /// One metric's name, unit and help.
 struct Metric {
@@ -231,75 +231,75 @@ const TIME_BUCKETS: &[f64] =
 
 /// Counts how the locks of share groups end.
 #[derive(Clone)]
-pub(crate) struct ShareMetrics {
-    pub(crate) accepted: Counter,
+pub struct ShareMetrics {
+    pub accepted: Counter,
     pub(crate) released: Counter,
-    pub(crate) rejected: Counter,
+    pub rejected: Counter,
     pub(crate) expired: Counter,
 }
 
 /// Handles to all of the broker's metrics.
-pub(crate) struct Metrics {
+pub struct Metrics {
     handle: PrometheusHandle,
     registry: Registry,
-    pub(crate) connections: Gauge,
-    pub(crate) connections_refused: Counter,
+    pub connections: Gauge,
+    pub connections_refused: Counter,
     handshakes_failed: Counter,
-    pub(crate) streams: Gauge,
-    pub(crate) produce_batches: Counter,
-    pub(crate) produce_records: Counter,
-    pub(crate) produce_bytes: Counter,
-    pub(crate) produce_seconds: Histogram,
-    pub(crate) produce_refused: Counter,
-    pub(crate) produce_memory_free: Gauge,
-    pub(crate) consume_bytes: Counter,
-    pub(crate) consume_cold_reads: Counter,
-    pub(crate) shares: ShareMetrics,
-    pub(crate) requests: Counter,
-    pub(crate) requests_failed: Counter,
-    pub(crate) partitions: Gauge,
-    pub(crate) partitions_impaired: Gauge,
-    pub(crate) partitions_corrupt: Gauge,
-    pub(crate) log_holes: Gauge,
-    pub(crate) log_bytes: Gauge,
-    pub(crate) shard_queue_events: Gauge,
-    pub(crate) network_threads_held_seconds: Histogram,
-    pub(crate) process_cpu_seconds: Gauge,
-    pub(crate) process_memory: Gauge,
-    pub(crate) process_anonymous_memory: Gauge,
-    pub(crate) clock_wrong_by_seconds: Gauge,
-    pub(crate) cannot_write: Gauge,
-    pub(crate) slow_seconds: Gauge,
-    pub(crate) slow_peers_seconds: Gauge,
-    pub(crate) ready_seconds: Gauge,
-    pub(crate) start_time: Gauge,
-    pub(crate) topic_produce_bytes: KeyedCounters<TopicId>,
-    pub(crate) topic_consume_bytes: KeyedCounters<TopicId>,
-    pub(crate) principal_produce_bytes: KeyedCounters<String>,
+    pub streams: Gauge,
+    pub produce_batches: Counter,
+    pub produce_records: Counter,
+    pub produce_bytes: Counter,
+    pub produce_seconds: Histogram,
+    pub produce_refused: Counter,
+    pub produce_memory_free: Gauge,
+    pub consume_bytes: Counter,
+    pub consume_cold_reads: Counter,
+    pub shares: ShareMetrics,
+    pub requests: Counter,
+    pub requests_failed: Counter,
+    pub partitions: Gauge,
+    pub partitions_impaired: Gauge,
+    pub partitions_corrupt: Gauge,
+    pub log_holes: Gauge,
+    pub log_bytes: Gauge,
+    pub shard_queue_events: Gauge,
+    pub network_threads_held_seconds: Histogram,
+    pub process_cpu_seconds: Gauge,
+    pub process_memory: Gauge,
+    pub process_anonymous_memory: Gauge,
+    pub clock_wrong_by_seconds: Gauge,
+    pub cannot_write: Gauge,
+    pub slow_seconds: Gauge,
+    pub slow_peers_seconds: Gauge,
+    pub ready_seconds: Gauge,
+    pub start_time: Gauge,
+    pub topic_produce_bytes: KeyedCounters<TopicId>,
+    pub topic_consume_bytes: KeyedCounters<TopicId>,
+    pub principal_produce_bytes: KeyedCounters<String>,
     /// Counts responses by request type and error code.
-    pub(crate) responses: KeyedCounters<(&'static str, &'static str)>,
+    pub responses: KeyedCounters<(&'static str, &'static str)>,
     /// Counts produce errors by error code.
-    pub(crate) produce_errors: KeyedCounters<&'static str>,
+    pub produce_errors: KeyedCounters<&'static str>,
     /// By Kafka API and error code; `None` if the request closed its connection.
-    pub(crate) kafka_responses: KeyedCounters<(&'static str, Option<i16>)>,
+    pub kafka_responses: KeyedCounters<(&'static str, Option<i16>)>,
     pub(crate) audit_records: Counter,
     pub(crate) audit_events_dropped: Counter,
     pub(crate) audit_queue_records: Gauge,
-    pub(crate) spans_exported: Counter,
-    pub(crate) spans_dropped: Counter,
-    pub(crate) trace_batches_skipped: Counter,
+    pub spans_exported: Counter,
+    pub spans_dropped: Counter,
+    pub trace_batches_skipped: Counter,
     handshake_log: LogThrottle,
-    pub(crate) shards: Arc<ShardMetrics>,
+    pub shards: Arc<ShardMetrics>,
 }
 
-pub(crate) struct KafkaApiMetrics {
-    pub(crate) seconds: Histogram,
-    pub(crate) received_bytes: Counter,
-    pub(crate) sent_bytes: Counter,
+pub struct KafkaApiMetrics {
+    pub seconds: Histogram,
+    pub received_bytes: Counter,
+    pub sent_bytes: Counter,
 }
 
 impl Metrics {
-    pub(crate) fn new() -> Metrics {
+    pub fn register() -> Metrics {
         let times = [
             &PRODUCE_SECONDS,
             &LOG_SYNC_SECONDS,
@@ -388,7 +388,7 @@ impl Metrics {
         }
     }
 
-    pub(crate) fn kafka_api(&self, api: &'static str) -> KafkaApiMetrics {
+    pub fn kafka_api(&self, api: &'static str) -> KafkaApiMetrics {
         let recorder = &self.registry.0;
         let key = |metric: &Metric| Key::from_parts(metric.name, &[("api", api)]);
         let counter = |metric: &Metric| {
@@ -405,7 +405,7 @@ impl Metrics {
     }
 
     /// Counts a response once per error code, or as code 0 without any. `None`: the connection was closed.
-    pub(crate) fn count_kafka_response(&self, api: &'static str, errors: Option<&[i16]>) {
+    pub fn count_kafka_response(&self, api: &'static str, errors: Option<&[i16]>) {
         let count = |code| self.kafka_responses.for_key(&(api, code)).increment(1);
         match errors {
             None => count(None),
@@ -415,7 +415,7 @@ impl Metrics {
     }
 
     /// Counts a client that failed to connect or to authenticate, and warns at most once a minute.
-    pub(crate) fn handshake_failed(&self, address: impl std::fmt::Display, why: &str) {
+    pub fn handshake_failed(&self, address: impl std::fmt::Display, why: &str) {
         self.handshakes_failed.increment(1);
         match self.handshake_log.try_log() {
             Some(not_logged) => tracing::warn!(%address, why, not_logged, "a client's handshake failed"),
@@ -424,12 +424,12 @@ impl Metrics {
     }
 
     /// Renders all metrics in Prometheus's text format.
-    pub(crate) fn render(&self) -> String {
+    pub fn render(&self) -> String {
         self.handle.render()
     }
 
     /// Folds histogram samples into their buckets. Must be called every few seconds, or the samples pile up.
-    pub(crate) fn run_upkeep(&self) {
+    pub fn run_upkeep(&self) {
         self.handle.run_upkeep();
     }
 }
@@ -461,7 +461,7 @@ mod tests {
 
     #[test]
     fn metrics_are_rendered_with_their_help() {
-        let metrics = Metrics::new();
+        let metrics = Metrics::register();
         metrics.produce_batches.increment(3);
         metrics.connections.set(1);
         metrics.produce_seconds.record(0.003);
@@ -474,8 +474,8 @@ mod tests {
 
     #[test]
     fn brokers_in_one_process_have_separate_metrics() {
-        let first = Metrics::new();
-        let second = Metrics::new();
+        let first = Metrics::register();
+        let second = Metrics::register();
         first.requests.increment(1);
         assert!(second.render().contains("quire_requests_total 0"));
     }

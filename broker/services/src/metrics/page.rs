@@ -4,40 +4,40 @@ use std::fmt::{Display, Write};
 
 use quire_protocol::limits;
 
-pub(crate) type Labels<'a> = &'a [(&'static str, &'a dyn Display)];
+pub type Labels<'a> = &'a [(&'static str, &'a dyn Display)];
 
 /// A scrape response that is being written.
-pub(crate) struct Page {
+pub struct Page {
     text: String,
     /// Series beyond [`limits::METRIC_SERIES_MAX`] of their metric.
     dropped: u64,
 }
 
 /// One metric that series are added to.
-pub(crate) struct Family<'a> {
+pub struct Family<'a> {
     page: &'a mut Page,
     name: &'static str,
     series: usize,
 }
 
 impl Page {
-    pub(crate) fn appending_to(text: String) -> Page {
+    pub fn appending_to(text: String) -> Page {
         Page { text, dropped: 0 }
     }
 
     /// Starts a metric: a counter if its name ends in `_total`, else a gauge.
-    pub(crate) fn add_family(&mut self, name: &'static str, help: &str) -> Family<'_> {
+    pub fn add_family(&mut self, name: &'static str, help: &str) -> Family<'_> {
         let kind = if name.ends_with("_total") { "counter" } else { "gauge" };
         let _ = writeln!(self.text, "# HELP {name} {help}\n# TYPE {name} {kind}");
         Family { page: self, name, series: 0 }
     }
 
     /// Writes a metric without labels.
-    pub(crate) fn add_scalar(&mut self, name: &'static str, help: &str, value: impl Display) {
+    pub fn add_scalar(&mut self, name: &'static str, help: &str, value: impl Display) {
         self.add_family(name, help).add(&[], value);
     }
 
-    pub(crate) fn finish(mut self) -> String {
+    pub fn finish(mut self) -> String {
         let help = "Series left out of this scrape because their metric has too many.";
         self.add_scalar("quire_series_dropped", help, self.dropped);
         self.text
@@ -45,7 +45,7 @@ impl Page {
 }
 
 impl Family<'_> {
-    pub(crate) fn add(&mut self, labels: Labels<'_>, value: impl Display) {
+    pub fn add(&mut self, labels: Labels<'_>, value: impl Display) {
         self.series += 1;
         if self.series > limits::METRIC_SERIES_MAX {
             self.page.dropped += 1;

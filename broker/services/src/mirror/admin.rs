@@ -6,6 +6,8 @@ use std::sync::Arc;
 use quire_base::threads::spawn_task;
 use quire_engine::controller::image::mirrors::MirrorState;
 use quire_engine::controller::image::{Image, Topic};
+use quire_node::mirror_source::Source;
+use quire_node::shutdown::Stopping;
 use quire_protocol::advice::Sentence;
 use quire_protocol::{BrokerId, ErrorCode, TopicId};
 use quire_shard::error::{RequestError, Result};
@@ -15,11 +17,9 @@ use super::Mirrors;
 use super::following::SourceChanges;
 use super::groups::GroupCopier;
 use super::monitor::SourceSummary;
-use super::source::Source;
-use crate::shutdown::Stopping;
 
 /// Plans starts and promotions, and reports the status. The handlers propose the plans, so that they are audited.
-pub(crate) struct MirrorAdmin {
+pub struct MirrorAdmin {
     pub(super) mirrors: Arc<Mirrors>,
     pub(super) groups: Arc<GroupCopier>,
     /// On the active controller: why new partitions of the source were not added.
@@ -27,24 +27,24 @@ pub(crate) struct MirrorAdmin {
     /// On the active controller: the changes at each source that its mirrors do not follow.
     pub(super) changes: watch::Sender<BTreeMap<Arc<str>, SourceChanges>>,
     /// This broker's part of each source that is being copied.
-    pub(crate) summaries: watch::Sender<BTreeMap<Arc<str>, SourceSummary>>,
+    pub summaries: watch::Sender<BTreeMap<Arc<str>, SourceSummary>>,
 }
 
 /// The topics of a request.
-pub(crate) enum TopicSelection {
+pub enum TopicSelection {
     Named(BTreeSet<String>),
     Prefix(String),
 }
 
 impl TopicSelection {
-    pub(crate) fn contains(&self, name: &str) -> bool {
+    pub fn contains(&self, name: &str) -> bool {
         match self {
             TopicSelection::Named(names) => names.contains(name),
             TopicSelection::Prefix(prefix) => name.starts_with(prefix),
         }
     }
 
-    pub(crate) fn prefix(&self) -> Option<&str> {
+    pub fn prefix(&self) -> Option<&str> {
         match self {
             TopicSelection::Named(_) => None,
             TopicSelection::Prefix(prefix) => Some(prefix),
@@ -53,7 +53,7 @@ impl TopicSelection {
 }
 
 impl MirrorAdmin {
-    pub(crate) fn start(
+    pub fn start(
         mirrors: Arc<Mirrors>,
         groups: Arc<GroupCopier>,
         mut stopping: Stopping,

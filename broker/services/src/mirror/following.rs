@@ -12,6 +12,8 @@ use quire_engine::mirror::reconcile::SourceTopics;
 use quire_engine::mirror::settings::find_differences;
 use quire_engine::mirror::{SourceIdentity, find_mismatch};
 use quire_host::metadata_log::{Metadata, ProposeError};
+use quire_node::mirror_source::settings::copy_settings;
+use quire_node::mirror_source::{Hidden, Source, SourceError, SourceMetadata, SourceTopicSettings, explain};
 use quire_protocol::advice::Sentence;
 use quire_protocol::{CollectBTree, TopicId, sentence};
 use tokio::time::{Instant, sleep};
@@ -19,8 +21,6 @@ use tokio::time::{Instant, sleep};
 use super::admin::{MirrorAdmin, active_sources, topic_names};
 use super::omissions;
 use super::reconcile::{Failures, list_topics};
-use super::settings::copy_settings;
-use super::source::{Hidden, Source, SourceError, SourceMetadata, SourceTopicSettings, explain};
 
 /// The pause between rounds grows with the source, because each round lists all of its topics.
 const INTERVAL_MIN: Duration = Duration::from_secs(3);

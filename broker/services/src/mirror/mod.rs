@@ -1,43 +1,41 @@
 //! Mirrors: topics that copy a topic of another cluster, with the same offsets.
 
 mod aborted_runs;
-pub(crate) mod admin;
+pub mod admin;
 mod copier;
 mod following;
 pub(crate) mod groups;
-pub(crate) mod monitor;
+pub mod monitor;
 mod omissions;
 mod peer;
 mod point_task;
-pub(crate) mod promote;
+pub mod promote;
 mod reconcile;
-pub(crate) mod returning;
-pub(crate) mod settings;
-pub(crate) mod source;
-pub(crate) mod start;
-pub(crate) mod status;
+pub mod returning;
+pub mod start;
+pub mod status;
 mod topics;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use quire_cluster::cluster::ClusterView;
 use quire_engine::mirror::CopyProgress;
 use quire_host::clock::SystemClock;
+use quire_node::config::Config;
+use quire_node::mirror_source::Source;
+use quire_node::shutdown::Stopping;
+use quire_peers::coordinator::Coordinators;
 use quire_protocol::{CollectBTree, TopicPartition};
 use quire_shard::Partitions;
 
 use crate::archive::reader::ArchiveReader;
-use crate::cluster::ClusterView;
-use crate::config::Config;
-use crate::coordinator::Coordinators;
-use crate::shutdown::Stopping;
 use admin::MirrorAdmin;
 use groups::GroupCopier;
-use source::Source;
 
 /// The state that a broker's tasks for mirrors share.
-pub(crate) struct Mirrors {
+pub struct Mirrors {
     cluster: ClusterView,
     partitions: Partitions,
     clock: SystemClock,
@@ -53,7 +51,7 @@ pub(crate) struct Mirrors {
 }
 
 /// Starts the tasks. They connect to a source only while it has mirrors.
-pub(crate) fn start(
+pub fn start(
     settings: &Config,
     cluster: &ClusterView,
     partitions: Partitions,

@@ -9,14 +9,14 @@ use std::time::Duration;
 use quire_engine::controller::image::Topic;
 use quire_host::clock::Clock;
 use quire_host::metadata_log::Metadata;
+use quire_node::findings::{Finding, Reporter, RoundedDuration};
+use quire_node::health_checks::Check;
+use quire_node::mirror_source::Hidden;
 use quire_protocol::{BrokerId, CollectBTree, TopicPartition, command, sentence};
 use tokio::time::{Instant, sleep};
 
 use super::admin::{MirrorAdmin, active_sources, missing_section};
-use super::source::Hidden;
 use super::status::partitions_of;
-use crate::findings::{Finding, Reporter, RoundedDuration};
-use crate::health_checks::Check;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// The lag, and the age of the group offsets, that is a finding.
@@ -24,15 +24,15 @@ const LATE_AFTER: Duration = Duration::from_secs(60);
 
 /// This broker's part of one source.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct SourceSummary {
-    pub(crate) partitions: usize,
-    pub(crate) halted: usize,
-    pub(crate) lag_records: u64,
+pub struct SourceSummary {
+    pub partitions: usize,
+    pub halted: usize,
+    pub lag_records: u64,
     /// The highest lag of the partitions that have not halted.
-    pub(crate) lag: Duration,
-    pub(crate) group_offsets_age: Duration,
+    pub lag: Duration,
+    pub group_offsets_age: Duration,
     /// How much a forced promotion would lose: the highest lag, and on the controller the age of the oldest restore point.
-    pub(crate) failover_loss: Duration,
+    pub failover_loss: Duration,
     point_age: Duration,
     /// The partitions that may halt, or do not catch up.
     endangered: usize,
@@ -117,7 +117,7 @@ impl MirrorAdmin {
 
 impl SourceSummary {
     /// Counts the topics that a failover would not serve as the source does. Hidden topics and hidden groups each count as one.
-    pub(crate) fn omissions(&self) -> usize {
+    pub fn omissions(&self) -> usize {
         let hidden = usize::from(self.has_hidden_topics) + usize::from(self.has_hidden_groups);
         self.incomplete + self.misconfigured + self.unmirrored + hidden
     }

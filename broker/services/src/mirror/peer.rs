@@ -10,6 +10,7 @@ use quire_engine::mirror::CopyProgress;
 use quire_engine::mirror::promotion::LocalCopy;
 use quire_host::clock::Clock;
 use quire_host::metadata_log::Metadata;
+use quire_peers::peers::{failure, request_kind};
 use quire_protocol::advice::{Advice, Sentence};
 use quire_protocol::rpc::peer::{
     MirrorLeadership, MirrorPointStatus, MirrorProgress, MirrorSourceStatus, MirrorStatusRequest,
@@ -22,7 +23,6 @@ use quire_protocol::{
 };
 
 use super::admin::{MirrorAdmin, missing_section};
-use crate::peers::{failure, request_kind};
 
 const RESPONSE_TIME_MAX: Duration = Duration::from_secs(2);
 /// The partitions, and the topics, of one request. Each adds at most two error texts to the response.

@@ -16,13 +16,13 @@ use quire_engine::restore_point::{
 };
 use quire_host::clock::Clock;
 use quire_host::metadata_log::{Metadata, ProposeError};
+use quire_node::mirror_source::{PointResponse, ResponseError, Source, SourceError};
 use quire_protocol::sync::lock;
 use quire_protocol::{CollectBTree, Offset, TopicId, limits};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::Mirrors;
 use super::groups::GroupCopier;
-use super::source::{PointResponse, ResponseError, Source, SourceError};
 
 const POINT_INTERVAL: Duration = Duration::from_secs(1);
 /// Larger points are requested less often, so that they take at most this much of the link.

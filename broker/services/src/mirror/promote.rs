@@ -16,6 +16,10 @@ use quire_engine::mirror::promotion::{Obstacle, SourceLogBounds, TopicSurvey, ch
 use quire_engine::mirror::reconcile::SourceTopics;
 use quire_engine::mirror::settings::find_differences;
 use quire_host::metadata_log::Metadata;
+use quire_node::mirror_source::settings::copy_settings;
+use quire_node::mirror_source::{
+    OffsetSpec, ResponseError, Source, SourceError, SourceGroup, SourceMetadata, explain,
+};
 use quire_protocol::advice::Sentence;
 use quire_protocol::{CollectBTree, Offset, PartitionIndex, TopicId, command, limits, sentence};
 use quire_shard::error::{RequestError, Result};
@@ -24,8 +28,6 @@ use tokio::time::{Instant, sleep_until, timeout};
 use super::admin::{MirrorAdmin, TopicSelection, copying_by_source, not_possible, topic_names};
 use super::omissions;
 use super::peer::first_sentences;
-use super::settings::copy_settings;
-use super::source::{OffsetSpec, ResponseError, Source, SourceError, SourceGroup, SourceMetadata, explain};
 use super::status::partitions_of;
 
 /// How long the source's ends must stand still. A producer that pauses for longer is not noticed.
@@ -37,7 +39,7 @@ const LEADERS_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// How a promotion ends the copies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum PromotionMode {
+pub enum PromotionMode {
     /// At the source's ends.
     Planned,
     /// At the source's ends, even if groups or hidden topics stay behind.
@@ -49,18 +51,18 @@ pub(crate) enum PromotionMode {
 }
 
 impl PromotionMode {
-    pub(crate) fn is_forced(self) -> bool {
+    pub fn is_forced(self) -> bool {
         matches!(self, PromotionMode::Forced | PromotionMode::ForcedKeepingAll)
     }
 }
 
 /// The result of one attempt.
 #[derive(Default)]
-pub(crate) struct PromotionPlan {
+pub struct PromotionPlan {
     /// The topics that are ready, with the source's ends.
     ready: Vec<(Arc<Topic>, PartitionEnds)>,
-    pub(crate) waiting_for: Vec<Sentence>,
-    pub(crate) warnings: Vec<Sentence>,
+    pub waiting_for: Vec<Sentence>,
+    pub warnings: Vec<Sentence>,
     /// The groups and the hidden topics that would stay behind at the source.
     losses: Vec<String>,
 }
@@ -77,7 +79,7 @@ struct Survey {
 
 impl MirrorAdmin {
     /// Checks the topics that are still being copied. Either all of them are ready, or none.
-    pub(crate) async fn plan_promotion(
+    pub async fn plan_promotion(
         &self,
         selection: &TopicSelection,
         topics: &[Arc<Topic>],
@@ -124,7 +126,7 @@ impl MirrorAdmin {
     }
 
     /// Takes the source's last known ends from the leaders that respond.
-    pub(crate) async fn plan_forced_promotion(&self, topics: &[Arc<Topic>]) -> PromotionPlan {
+    pub async fn plan_forced_promotion(&self, topics: &[Arc<Topic>]) -> PromotionPlan {
         let mut topics = topics.to_vec();
         topics.retain(|topic| topic.active_mirror().is_some_and(|mirror| !mirror.is_forced));
         let reports = self.collect_reports(&Vec::from_iter(partitions_of(&topics))).await;
@@ -139,7 +141,7 @@ impl MirrorAdmin {
     }
 
     /// Waits a moment for the leaders' promotion offsets, and says for each topic that is not writable why.
-    pub(crate) async fn wait_for_leaders(&self, topics: &[Arc<Topic>]) -> Vec<Sentence> {
+    pub async fn wait_for_leaders(&self, topics: &[Arc<Topic>]) -> Vec<Sentence> {
         let mut images = self.mirrors.cluster.metadata.changes();
         let is_done =
             |image: &Arc<Image>| topics.iter().all(|topic| missing_leader(image, topic.id).is_none());
@@ -248,7 +250,7 @@ impl MirrorAdmin {
 impl PromotionPlan {
     /// Returns as few requests as the controller's limit allows. Topics that share transactions stay together where that is possible,
     /// because the others would get later restore points.
-    pub(crate) fn take_requests(&mut self, mode: PromotionMode) -> Vec<MirrorRequest> {
+    pub fn take_requests(&mut self, mode: PromotionMode) -> Vec<MirrorRequest> {
         let mut requests = Vec::<Vec<_>>::new();
         let mut room = 0;
         self.ready.sort_by_key(|(topic, _)| set_of(topic));

@@ -9,14 +9,14 @@ use quire_engine::controller::mirrors::MirrorRequest;
 use quire_engine::controller::{Request, check_topic_name};
 use quire_engine::mirror::reconcile::{Addition, SourceTopics};
 use quire_host::metadata_log::Metadata;
+use quire_node::mirror_source::{Source, SourceError, SourceMetadata};
+use quire_peers::usage::topic_logs::TopicLogs;
 use quire_protocol::advice::Sentence;
 use quire_protocol::{CollectBTree, sentence};
 use quire_shard::error::Result;
 
 use super::admin::{MirrorAdmin, TopicSelection, not_possible};
-use super::source::{Source, SourceError, SourceMetadata};
 use super::start::{StartRequest, is_internal};
-use crate::usage::topic_logs::TopicLogs;
 
 const CREATIONS_AT_ONCE: usize = 64;
 
@@ -25,7 +25,7 @@ pub(super) type Failures = BTreeMap<String, Sentence>;
 
 impl MirrorAdmin {
     /// Returns a source's topics with its report.
-    pub(crate) async fn read_topics(&self, source: &str) -> Result<(SourceMetadata, SourceTopics)> {
+    pub async fn read_topics(&self, source: &str) -> Result<(SourceMetadata, SourceTopics)> {
         let source = self.source(source)?;
         let metadata = source.metadata(None).await.map_err(not_possible)?;
         let mut topics = list_topics(source, &metadata);
@@ -64,7 +64,7 @@ impl MirrorAdmin {
     }
 
     /// Follows deletions and then undeletions, which may need their names.
-    pub(crate) async fn follow_deletions(&self, topics: &SourceTopics) -> Failures {
+    pub async fn follow_deletions(&self, topics: &SourceTopics) -> Failures {
         let local = &self.mirrors.cluster.metadata;
         let mut failures = Failures::new();
         let deleted = topics.deletions(&local.image());

@@ -10,6 +10,8 @@ use quire_engine::controller::image::Topic;
 use quire_engine::controller::image::mirrors::MirrorState;
 use quire_engine::controller::mirrors::StartMirror;
 use quire_host::metadata_log::Metadata;
+use quire_node::mirror_source::{OffsetSpec, ResponseError};
+use quire_peers::peers::{failure, request_kind};
 use quire_protocol::advice::Sentence;
 use quire_protocol::rpc::catalog::{PromotedPartition, Promotion};
 use quire_protocol::rpc::peer::{LogPosition, ReturnSurveyRequest, ReturnSurveyResponse, request, response};
@@ -17,9 +19,7 @@ use quire_protocol::{ErrorCode, Offset, PartitionIndex, TopicId, TopicPartition,
 use quire_shard::error::{RequestError, Result};
 
 use super::admin::MirrorAdmin;
-use super::source::{OffsetSpec, ResponseError};
 use super::{Mirrors, aborted_runs};
-use crate::peers::{failure, request_kind};
 
 /// The unshared ranges of all partitions in one response. Each takes at most 22 bytes.
 pub(super) const RANGES_MAX: usize = 100_000;
@@ -30,21 +30,21 @@ const SURVEY_TIME_MAX: Duration = Duration::from_secs(20);
 
 /// A step of a return.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum ReturnStep {
+pub enum ReturnStep {
     Begin,
     Finish,
 }
 
 /// How a returning partition differs from the source's.
-pub(crate) struct ReturningPartition {
+pub struct ReturningPartition {
     /// The committed records at these offsets are missing or aborted at the source.
-    pub(crate) unshared: Vec<Range<Offset>>,
+    pub unshared: Vec<Range<Offset>>,
     /// The offsets that the return drops.
-    pub(crate) dropped: Range<Offset>,
+    pub dropped: Range<Offset>,
 }
 
 /// Returns how many unshared ranges each of these partitions may keep, so that all fit into one response.
-pub(crate) fn ranges_per_partition<'a>(partitions: impl Iterator<Item = &'a ReturningPartition>) -> usize {
+pub fn ranges_per_partition<'a>(partitions: impl Iterator<Item = &'a ReturningPartition>) -> usize {
     let counts = Vec::from_iter(partitions.map(|partition| partition.unshared.len()));
     let fits = |limit: usize| counts.iter().map(|count| limit.min(*count)).sum::<usize>() <= RANGES_MAX;
     let mut limit = RANGES_MAX;
@@ -56,7 +56,7 @@ pub(crate) fn ranges_per_partition<'a>(partitions: impl Iterator<Item = &'a Retu
 
 impl ReturningPartition {
     /// Joins the last unshared ranges so that `limit` remain, and returns the joined range. It also covers shared records.
-    pub(crate) fn join_ranges(&mut self, limit: usize) -> Option<Range<Offset>> {
+    pub fn join_ranges(&mut self, limit: usize) -> Option<Range<Offset>> {
         let end = self.unshared.get(limit..)?.last()?.end;
         self.unshared.truncate(limit);
         let last = self.unshared.last_mut()?;
@@ -82,11 +82,7 @@ impl MirrorAdmin {
     }
 
     /// Returns the source's promotion of its copy of this topic, or why the topic cannot return.
-    pub(crate) async fn find_promotion(
-        &self,
-        topic: &Topic,
-        start: &StartMirror,
-    ) -> Result<Promotion, Sentence> {
+    pub async fn find_promotion(&self, topic: &Topic, start: &StartMirror) -> Result<Promotion, Sentence> {
         let (name, source) = (&topic.name, &start.source);
         let new_copy = sentence!(
             "for a whole new copy, save and delete the topic, and run: {}",
@@ -125,7 +121,7 @@ impl MirrorAdmin {
     }
 
     /// Asks the leaders of a returning topic. An error says what to wait for.
-    pub(crate) async fn survey_return(
+    pub async fn survey_return(
         &self,
         topic: &Topic,
         promotion: Promotion,

@@ -4,38 +4,38 @@ use quire_engine::controller::CreateTopic;
 use quire_engine::controller::image::mirrors::MirrorState;
 use quire_engine::controller::mirrors::StartMirror;
 use quire_host::metadata_log::Metadata;
+use quire_node::mirror_source::settings::copy_settings;
+use quire_node::mirror_source::{ResponseError, SourceError, SourceMetadata, SourceTopic, explain};
 use quire_protocol::{CollectBTree, command, is_internal_topic, sentence};
 use quire_shard::error::{RequestError, Result};
 
 use super::admin::{MirrorAdmin, TopicSelection, not_possible};
 use super::returning::ReturnStep;
-use super::settings::copy_settings;
-use super::source::{ResponseError, SourceError, SourceMetadata, SourceTopic, explain};
 
 /// A client's request to start mirrors.
-pub(crate) struct StartRequest {
-    pub(crate) source: String,
-    pub(crate) topics: TopicSelection,
+pub struct StartRequest {
+    pub source: String,
+    pub topics: TopicSelection,
     /// Earlier requests have handled the topics before this name.
-    pub(crate) first_topic: String,
-    pub(crate) replicas: Option<u32>,
-    pub(crate) accepts_gaps: bool,
+    pub first_topic: String,
+    pub replicas: Option<u32>,
+    pub accepts_gaps: bool,
     /// `None` refuses the topics that exist here and are not mirrors.
-    pub(crate) return_step: Option<ReturnStep>,
+    pub return_step: Option<ReturnStep>,
     /// Whether the prefix becomes a followed selection; `None` means yes, except in a return.
-    pub(crate) follows: Option<bool>,
+    pub follows: Option<bool>,
 }
 
 /// The request to the controller for one topic.
-pub(crate) struct PlannedStart {
-    pub(crate) request: StartMirror,
+pub struct PlannedStart {
+    pub request: StartMirror,
     /// The settings that differ from the source's, or are left out.
-    pub(crate) notes: Vec<String>,
+    pub notes: Vec<String>,
 }
 
 impl MirrorAdmin {
     /// Returns the source's metadata, with only the topics that the request has left to start.
-    pub(crate) async fn select_source_topics(&self, request: &StartRequest) -> Result<SourceMetadata> {
+    pub async fn select_source_topics(&self, request: &StartRequest) -> Result<SourceMetadata> {
         let name = &request.source;
         let source = self.source(name)?;
         let reports = self.collect_reports(&[]).await;
@@ -98,7 +98,7 @@ impl MirrorAdmin {
 
     /// Has a Quire source note the mirrors among these topics at once, so that a purge there names this cluster. The mirrors
     /// get their earlier partition counts from the response.
-    pub(crate) async fn announce_copies(&self, source: &str, names: &[String]) {
+    pub async fn announce_copies(&self, source: &str, names: &[String]) {
         let image = self.mirrors.cluster.metadata.image();
         let ids = Vec::from_iter(
             names.iter().filter_map(|name| image.topic_named(name)?.active_mirror()?.topic_id),
@@ -113,7 +113,7 @@ impl MirrorAdmin {
     }
 
     /// Warns if the request's prefix misses topics that the source hides. After a failure, the status has that warning.
-    pub(crate) async fn hidden_topics_warning(&self, request: &StartRequest) -> Option<String> {
+    pub async fn hidden_topics_warning(&self, request: &StartRequest) -> Option<String> {
         let prefix = request.topics.prefix()?;
         let source = self.source(&request.source).ok()?;
         let image = self.mirrors.cluster.metadata.image();
@@ -123,7 +123,7 @@ impl MirrorAdmin {
     }
 
     /// Plans these of the selected topics, or says for each why it cannot be mirrored.
-    pub(crate) async fn plan_starts(
+    pub async fn plan_starts(
         &self,
         request: &StartRequest,
         metadata: &SourceMetadata,

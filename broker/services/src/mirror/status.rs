@@ -28,41 +28,41 @@ const ABORTED_PER_ITEM: usize = 100;
 type PageStart = (Arc<str>, PartitionIndex);
 
 #[derive(Default)]
-pub(crate) struct StatusPage {
-    pub(crate) topics: Vec<TopicStatus>,
+pub struct StatusPage {
+    pub topics: Vec<TopicStatus>,
     /// By source.
-    pub(crate) group_offsets: BTreeMap<Arc<str>, GroupCopyStatus>,
+    pub group_offsets: BTreeMap<Arc<str>, GroupCopyStatus>,
     /// By source.
-    pub(crate) source_warnings: BTreeMap<Arc<str>, Vec<Sentence>>,
-    pub(crate) next: Option<PageStart>,
+    pub source_warnings: BTreeMap<Arc<str>, Vec<Sentence>>,
+    pub next: Option<PageStart>,
 }
 
-pub(crate) struct TopicStatus {
-    pub(crate) name: Arc<str>,
-    pub(crate) mirror: Arc<TopicMirror>,
-    pub(crate) warning: Option<Sentence>,
-    pub(crate) partitions: Vec<PartitionStatus>,
+pub struct TopicStatus {
+    pub name: Arc<str>,
+    pub mirror: Arc<TopicMirror>,
+    pub warning: Option<Sentence>,
+    pub partitions: Vec<PartitionStatus>,
     /// How much a forced promotion would lose of these partitions.
-    pub(crate) failover_loss: Option<Duration>,
+    pub failover_loss: Option<Duration>,
     /// Why the topic has no newer restore point, if the one that it has is old.
-    pub(crate) point_delay: Option<String>,
-    pub(crate) is_followed: bool,
+    pub point_delay: Option<String>,
+    pub is_followed: bool,
 }
 
 /// The leader's report, with the metadata's values in place of those that it lacks.
-pub(crate) struct PartitionStatus {
-    pub(crate) index: PartitionIndex,
-    pub(crate) leader: Option<BrokerId>,
-    pub(crate) copy: Option<LocalCopy>,
-    pub(crate) source_end: Option<Offset>,
-    pub(crate) copied_to: Option<Offset>,
-    pub(crate) is_caught_up: bool,
-    pub(crate) error: Option<Sentence>,
+pub struct PartitionStatus {
+    pub index: PartitionIndex,
+    pub leader: Option<BrokerId>,
+    pub copy: Option<LocalCopy>,
+    pub source_end: Option<Offset>,
+    pub copied_to: Option<Offset>,
+    pub is_caught_up: bool,
+    pub error: Option<Sentence>,
 }
 
 impl MirrorAdmin {
     /// Describes the partitions of these mirrors from `first` on. The topics must be in the order of their names.
-    pub(crate) async fn status(&self, topics: &[Arc<Topic>], first: (&str, PartitionIndex)) -> StatusPage {
+    pub async fn status(&self, topics: &[Arc<Topic>], first: (&str, PartitionIndex)) -> StatusPage {
         let (partitions, next) = select_page(topics, first);
         let mut page = StatusPage { next, ..StatusPage::default() };
         let mut copying = partitions.clone();

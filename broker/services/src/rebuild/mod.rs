@@ -8,19 +8,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quire_base::tasks::blocking;
+use quire_cluster::cluster::ClusterView;
 use quire_engine::Time;
 use quire_engine::controller::brokers::usage::Usage;
 use quire_engine::controller::partitions::rebuild::{self, FencedSince, Plan, RebuildBlocker};
 use quire_engine::controller::{Image, Request};
 use quire_host::metadata_log::Metadata;
+use quire_node::findings::{Finding, Reporter, RoundedDuration};
+use quire_node::health_checks::Check;
+use quire_peers::usage::{self, ReplicaSizes};
 use quire_protocol::advice::Sentence;
 use quire_protocol::{BrokerId, CollectBTree, TopicPartition, command, sentence};
 use tokio::time::{Instant, sleep};
 
-use crate::cluster::ClusterView;
-use crate::findings::{Finding, Reporter, RoundedDuration};
-use crate::health_checks::Check;
-use crate::usage::{self, ReplicaSizes};
 use stalls::StallTracker;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(3);
@@ -37,7 +37,7 @@ const REPORTED_COPIES_MAX: usize = 5;
 /// A partition, and the broker that it is copied to.
 type Replica = (TopicPartition, BrokerId);
 
-pub(crate) async fn rebuild_lost_replicas(cluster: ClusterView, delay: Duration) {
+pub async fn rebuild_lost_replicas(cluster: ClusterView, delay: Duration) {
     let origin = Instant::now();
     let mut absences = FencedSince::default();
     let mut stalls = StallTracker::new(delay.clamp(STALL_TIME_MIN, STALL_TIME_MAX));

@@ -1,13 +1,12 @@
 //! The failures of taking a restore point.
 
 use quire_engine::restore_point::PointError;
+use quire_peers::peers::PeerError;
 use quire_protocol::BrokerId;
-
-use crate::peers::PeerError;
 
 /// Why no point was taken. A later attempt may succeed.
 #[derive(Debug, Clone, thiserror::Error)]
-pub(crate) enum TakeError {
+pub enum TakeError {
     #[error("the controller has changed")]
     NotController,
     #[error(transparent)]
@@ -22,7 +21,7 @@ pub(crate) enum TakeError {
 
 /// Why a request to another broker failed.
 #[derive(Debug, Clone, thiserror::Error)]
-pub(crate) enum CallError {
+pub enum CallError {
     #[error("broker {0} sent an unexpected response")]
     UnexpectedResponse(BrokerId),
     #[error("broker {broker}: {message}")]
@@ -34,4 +33,4 @@ pub(crate) enum CallError {
 /// This broker may no longer be the active controller.
 #[derive(Debug, Clone, Copy, thiserror::Error)]
 #[error("no majority has confirmed the controller")]
-pub(crate) struct UnconfirmedController;
+pub struct UnconfirmedController;

@@ -11,20 +11,20 @@ mod uploads;
 
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 
+use quire_cluster::cluster::ClusterView;
 use quire_host::clock::SystemClock;
+use quire_peers::coordinator::Coordinators;
+use quire_peers::peers::{failure, request_kind};
 use quire_protocol::{Offset, TopicPartition};
 use quire_shard::Partitions;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::cluster::ClusterView;
-use crate::coordinator::Coordinators;
-use crate::peers::{failure, request_kind};
 use crate::transactions::Transactions;
-pub(crate) use error::UnconfirmedController;
+pub use error::UnconfirmedController;
 
 /// This broker's part in points.
-pub(crate) struct RestorePoints {
+pub struct RestorePoints {
     cluster: ClusterView,
     partitions: Partitions,
     coordinators: Coordinators,
@@ -43,7 +43,7 @@ pub(crate) struct RestorePoints {
 
 /// The recipient of a point.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Purpose {
+pub enum Purpose {
     Archive,
     Standby,
 }
@@ -57,7 +57,7 @@ pub(crate) trait Uploader: Send + Sync {
 }
 
 impl RestorePoints {
-    pub(crate) fn start(
+    pub fn start(
         cluster: &ClusterView,
         partitions: Partitions,
         coordinators: Coordinators,

@@ -5,13 +5,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quire_base::tasks::join_all;
 use quire_engine::restore_point::{Leaderships, POINT_TIME_MAX, PointId, PointStep};
+use quire_peers::peers::{PeerError, failure};
 use quire_protocol::rpc::peer::{CutLeadership, CutRequest, CutResponse, request, response};
 use quire_protocol::{BrokerId, LeaderEpoch, PartitionIndex, TopicId, TopicPartition};
 use quire_shard::error::{RequestError, Result};
 
 use super::error::CallError;
 use super::{Purpose, RestorePoints, steps};
-use crate::peers::{PeerError, failure};
 
 /// The wire numbers of the requests that are not steps. They follow those of [`PointStep`].
 const AWAIT_UPLOAD: u32 = 6;

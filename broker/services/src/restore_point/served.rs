@@ -9,6 +9,7 @@ use quire_base::tasks::spawn;
 use quire_engine::restore_point::{POINT_TIME_MAX, plan_for_standby, point_for_standby, select_requested};
 use quire_host::clock::Clock;
 use quire_host::metadata_log::Metadata;
+use quire_peers::peers::PeerError;
 use quire_protocol::cut::SourcePoint;
 use quire_protocol::rpc::peer::{SourcePointRequest, SourcePointResponse, request, response};
 use quire_protocol::sync::lock;
@@ -18,7 +19,6 @@ use tokio::time::{Instant, sleep_until};
 
 use super::error::TakeError;
 use super::{Purpose, RestorePoints};
-use crate::peers::PeerError;
 
 /// The shortest time between two points for standbys. Each holds commits back for a moment, and any reader may ask for one.
 const PAUSE_MIN: Duration = Duration::from_millis(400);
@@ -40,7 +40,7 @@ struct TakenPoint {
 
 impl RestorePoints {
     /// Returns a restore point of these topics, with all their groups. It begins after the call.
-    pub(crate) async fn source_point(&self, topics: &BTreeSet<TopicId>) -> Result<SourcePoint> {
+    pub async fn source_point(&self, topics: &BTreeSet<TopicId>) -> Result<SourcePoint> {
         let controller =
             self.cluster.controller().ok_or_else(|| RequestError::unavailable("there is no controller"))?;
         let request =

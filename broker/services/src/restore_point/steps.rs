@@ -38,7 +38,7 @@ pub(super) struct Notes {
 
 impl RestorePoints {
     /// Takes a point as the controller of `term`, and returns the brokers' notes.
-    pub(crate) async fn take(
+    pub async fn take(
         &self,
         term: u64,
         plan: &PointPlan,

@@ -7,11 +7,11 @@ use std::time::Duration;
 use quire_base::threads::spawn_task;
 use quire_engine::share::{Claim, LastDeliveries};
 use quire_host::clock::Clock;
+use quire_peers::peers::request_kind;
 use quire_protocol::rpc::peer::{LastDeliveryRequest, LastDeliveryResponse, request, response};
 use quire_protocol::{PartitionIndex, TopicId, TopicPartition};
 
 use super::{Attachment, Shares, lock};
-use crate::peers::request_kind;
 
 /// A claim outlasts its record's lock by this time, because the lock begins only after the response.
 const RESPONSE_TIME_MAX: Duration = Duration::from_secs(2);
@@ -35,7 +35,7 @@ pub(super) fn serve(shares: &Arc<Shares>) {
 
 impl Attachment {
     /// Returns `None` while the member has a last delivery of another partition.
-    pub(crate) async fn claim_member(&self) -> Option<Claim> {
+    pub async fn claim_member(&self) -> Option<Claim> {
         let shares = &self.share.shares;
         let claim = Claim {
             group: self.share.account.group.clone(),
@@ -46,11 +46,11 @@ impl Attachment {
         shares.send_claim(&claim, self.claim_duration()).await.then_some(claim)
     }
 
-    pub(crate) fn renew_claim(&self, claim: Claim) {
+    pub fn renew_claim(&self, claim: Claim) {
         self.send_in_background(claim, self.claim_duration());
     }
 
-    pub(crate) fn release_claim(&self, claim: Claim) {
+    pub fn release_claim(&self, claim: Claim) {
         self.send_in_background(claim, Duration::ZERO);
     }
 

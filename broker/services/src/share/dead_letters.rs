@@ -5,11 +5,14 @@ use std::sync::Arc;
 use quire_base::budget::{Account, Budget};
 use quire_base::log_throttle::LogThrottle;
 use quire_base::tasks::spawn_blocking;
+use quire_cluster::cluster::ClusterView;
 use quire_engine::controller::image::Topic;
 use quire_engine::controller::{Image, Request};
 use quire_engine::group_config::{ShareConfig, keys};
 use quire_host::clock::{Clock, SystemClock};
 use quire_host::metadata_log::Metadata;
+use quire_peers::peers::append::{append_as_leader, call_leader};
+use quire_peers::peers::{failure, request_kind};
 use quire_protocol::batch::BatchHeader;
 use quire_protocol::dead_letter::{TOPIC_PREFIX, TOPIC_SETTING};
 use quire_protocol::rpc::peer::{DeadLettersRequest, DeadLettersResponse, request, response};
@@ -23,10 +26,7 @@ use quire_shard::{Partitions, Permit};
 
 use super::GroupAccount;
 use super::letter_batch::{BuiltLetters, LetterBatch};
-use crate::cluster::ClusterView;
 use crate::key_layouts::KeyLayouts;
-use crate::peers::append::{append_as_leader, call_leader};
-use crate::peers::{failure, request_kind};
 
 /// A batch must fit one request between brokers.
 const BATCH_BYTES_MAX: usize = limits::PEER_MESSAGE_BYTES_MAX - 1024;
@@ -37,7 +37,7 @@ const BUILD_UNITS: usize = 2;
 
 /// Writes dead letters. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct DeadLetters {
+pub struct DeadLetters {
     cluster: ClusterView,
     clock: SystemClock,
     builds: Arc<Budget>,
@@ -45,7 +45,7 @@ pub(crate) struct DeadLetters {
 }
 
 /// The dead-letter topic for the rejected records of one partition.
-pub(crate) struct Destination {
+pub struct Destination {
     topic: Arc<Topic>,
     source: Arc<Topic>,
     partition: PartitionIndex,
@@ -66,7 +66,7 @@ impl Destination {
 
 impl DeadLetters {
     /// Serves the appends of all brokers, this one included.
-    pub(crate) fn start(
+    pub fn start(
         cluster: &ClusterView,
         partitions: Partitions,
         key_layouts: Arc<KeyLayouts>,
@@ -111,14 +111,14 @@ impl DeadLetters {
     }
 
     /// Returns the name of the group's dead-letter topic. Fails if that can take no letters.
-    pub(crate) fn check_topic(&self, group: &str) -> Result<Arc<str>> {
+    pub fn check_topic(&self, group: &str) -> Result<Arc<str>> {
         let image = self.cluster.metadata.image();
         find_topic(&image, group)?;
         Ok(image.group_config(group).share.dead_letter_topic.expect("the check needs a name"))
     }
 
     /// Returns where the letters of a partition go. It creates a missing topic, and adds the origin to a guarded one.
-    pub(crate) async fn prepare(
+    pub async fn prepare(
         &self,
         group: &str,
         origin: TopicPartition,
@@ -167,7 +167,7 @@ impl DeadLetters {
     }
 
     /// Appends the batch that `build` returns, and returns once it is committed. After an error it may still be.
-    pub(crate) async fn write(
+    pub async fn write(
         &self,
         account: &GroupAccount,
         destination: &Destination,

@@ -9,10 +9,14 @@ use std::time::Duration;
 
 use quire_base::tasks::join_all;
 use quire_base::threads::spawn_task;
+use quire_cluster::cluster::ClusterView;
 use quire_engine::controller::image::Topic;
 use quire_engine::controller::{Feature, Image, Request};
 use quire_engine::group::readers::{ReaderPosition, finished_end};
 use quire_host::metadata_log::Metadata;
+use quire_node::shutdown::Stopping;
+use quire_peers::coordinator::Coordinators;
+use quire_peers::peers::{failure, request_kind};
 use quire_protocol::dead_letter::TOPIC_SETTING;
 use quire_protocol::rpc::peer::{self, LogPosition, request, response};
 use quire_protocol::topic_config::archive::is_on;
@@ -21,11 +25,6 @@ use quire_protocol::{
 };
 use quire_shard::{PartitionHandle, Partitions};
 use tokio::time::{Instant, sleep, timeout};
-
-use crate::cluster::ClusterView;
-use crate::coordinator::Coordinators;
-use crate::peers::{failure, request_kind};
-use crate::shutdown::Stopping;
 
 /// A trim follows one check after the check that has allowed it, so that it does not rest on a commit that a failover takes back.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);

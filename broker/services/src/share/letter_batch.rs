@@ -15,7 +15,7 @@ use quire_protocol::transaction::IsolationLevel;
 use quire_protocol::{Offset, PartitionIndex, Timestamp};
 
 /// The fields that the letters of one batch share.
-pub(crate) struct LetterBatch {
+pub struct LetterBatch {
     pub(super) group: Arc<str>,
     /// Where the group has read the records.
     pub(super) topic: Arc<str>,
@@ -29,24 +29,24 @@ pub(crate) struct LetterBatch {
 }
 
 /// A record that a group has given up.
-pub(crate) struct FailedRecord {
-    pub(crate) offset: Offset,
-    pub(crate) deliveries: u32,
-    pub(crate) cause: Arc<str>,
+pub struct FailedRecord {
+    pub offset: Offset,
+    pub deliveries: u32,
+    pub cause: Arc<str>,
     /// `None` if it was not read.
-    pub(crate) original: Option<Original>,
+    pub original: Option<Original>,
 }
 
-pub(crate) struct Original {
-    pub(crate) record: Record,
+pub struct Original {
+    pub record: Record,
     /// Otherwise the record has only the headers of a retry.
-    pub(crate) is_whole: bool,
-    pub(crate) provenance: Provenance,
+    pub is_whole: bool,
+    pub provenance: Provenance,
 }
 
 /// Where a letter's copy comes from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Provenance {
+pub enum Provenance {
     Log,
     /// The log, from a transaction that may have been aborted.
     Transaction,
@@ -55,16 +55,16 @@ pub(crate) enum Provenance {
 }
 
 /// A batch with the letters of the first failed records.
-pub(crate) struct BuiltLetters {
-    pub(crate) batch: Bytes,
-    pub(crate) letters: usize,
+pub struct BuiltLetters {
+    pub batch: Bytes,
+    pub letters: usize,
     /// The offset of the last of those records.
-    pub(crate) last: Offset,
+    pub last: Offset,
 }
 
 impl LetterBatch {
     /// Builds as many letters as fit, and at least one. `failed` is not empty.
-    pub(crate) fn build(&self, failed: impl IntoIterator<Item = FailedRecord>) -> BuiltLetters {
+    pub fn build(&self, failed: impl IntoIterator<Item = FailedRecord>) -> BuiltLetters {
         let mut builder = BatchBuilder::new(Compression::None);
         let mut last = Offset::ZERO;
         for failed in failed {

@@ -4,11 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use quire_node::findings::Finding;
+use quire_node::health_checks::Check;
 use quire_protocol::advice::Sentence;
 use quire_protocol::sentence;
-
-use crate::findings::Finding;
-use crate::health_checks::Check;
 
 /// A change of leader makes the writes fail for a shorter time.
 const REPORT_AFTER: Duration = Duration::from_secs(10);
@@ -18,7 +17,7 @@ const GROUPS_MAX: usize = 100;
 
 /// The failing writes, by group and by the topic of the failed records.
 #[derive(Debug, Default)]
-pub(crate) struct LetterFailures(BTreeMap<(Arc<str>, Arc<str>), Failing>);
+pub struct LetterFailures(BTreeMap<(Arc<str>, Arc<str>), Failing>);
 
 #[derive(Debug)]
 struct Failing {
@@ -42,11 +41,7 @@ impl LetterFailures {
     }
 
     /// Names the groups that are visible, each with the topic of its failed records.
-    pub(crate) fn findings(
-        &self,
-        now: Instant,
-        is_visible: impl Fn(&str, Option<&str>) -> bool,
-    ) -> Vec<Finding> {
+    pub fn findings(&self, now: Instant, is_visible: impl Fn(&str, Option<&str>) -> bool) -> Vec<Finding> {
         let lasting = self.0.iter().filter(|((group, topic), failing)| {
             failing.last >= failing.since + REPORT_AFTER
                 && now < failing.last + FORGET_AFTER

@@ -3,7 +3,7 @@
 mod claims;
 pub(crate) mod dead_letters;
 mod finished;
-pub(crate) mod letter_batch;
+pub mod letter_batch;
 pub(crate) mod letter_failures;
 mod partition;
 mod rejected;
@@ -28,15 +28,15 @@ use quire_shard::{PartitionHandle, Partitions};
 use self::claims::Claims;
 use self::dead_letters::DeadLetters;
 use self::letter_failures::LetterFailures;
-pub(crate) use self::partition::{Acquisition, Attachment, Holder, LedShare, NextRead};
+pub use self::partition::{Acquisition, Attachment, Holder, LedShare, NextRead};
 use self::store::StateStore;
-pub(crate) use self::store::is_temporary;
+pub use self::store::is_temporary;
 use crate::archive::reader::ArchiveReader;
-use crate::cluster::ClusterView;
-use crate::coordinator::Coordinators;
 use crate::key_layouts::KeyLayouts;
 use crate::metrics::ShareMetrics;
-use crate::shutdown::Stopping;
+use quire_cluster::cluster::ClusterView;
+use quire_node::shutdown::Stopping;
+use quire_peers::coordinator::Coordinators;
 
 /// The estimated memory of a share partition with few runs, and of its task (bytes).
 const PARTITION_BYTES: usize = 4096;
@@ -44,21 +44,21 @@ const PARTITION_BYTES: usize = 4096;
 const LEADERS_ACCOUNT: &str = "share partition leaders";
 
 /// Finds the start offset of a share partition that has no state. It is polled only then.
-pub(crate) type InitialOffset = BoxFuture<'static, Result<Offset>>;
+pub type InitialOffset = BoxFuture<'static, Result<Offset>>;
 type ByGroup<K, V> = Mutex<HashMap<(Arc<str>, K), V>>;
 
-pub(crate) struct ShareOptions {
-    pub(crate) cluster: ClusterView,
-    pub(crate) partitions: Partitions,
-    pub(crate) coordinators: Coordinators,
-    pub(crate) archive: Arc<ArchiveReader>,
-    pub(crate) key_layouts: Arc<KeyLayouts>,
-    pub(crate) clock: SystemClock,
-    pub(crate) metrics: ShareMetrics,
-    pub(crate) memory_bytes: usize,
+pub struct ShareOptions {
+    pub cluster: ClusterView,
+    pub partitions: Partitions,
+    pub coordinators: Coordinators,
+    pub archive: Arc<ArchiveReader>,
+    pub key_layouts: Arc<KeyLayouts>,
+    pub clock: SystemClock,
+    pub metrics: ShareMetrics,
+    pub memory_bytes: usize,
 }
 
-pub(crate) struct Shares {
+pub struct Shares {
     cluster: ClusterView,
     archive: Arc<ArchiveReader>,
     clock: SystemClock,
@@ -67,8 +67,8 @@ pub(crate) struct Shares {
     warnings: LogThrottle,
     store: StateStore,
     claims: Claims,
-    pub(crate) dead_letters: DeadLetters,
-    pub(crate) letter_failures: Mutex<LetterFailures>,
+    pub dead_letters: DeadLetters,
+    pub letter_failures: Mutex<LetterFailures>,
     letter_writers: Arc<Budget>,
     memory: Arc<Budget>,
     accounts: ByGroup<String, Weak<GroupAccount>>,
@@ -76,15 +76,15 @@ pub(crate) struct Shares {
 }
 
 /// The memory that one user's sessions of one group share.
-pub(crate) struct GroupAccount {
-    pub(crate) group: Arc<str>,
+pub struct GroupAccount {
+    pub group: Arc<str>,
     memory: Account,
     letter_writers: Account,
     letter_builds: Account,
 }
 
 impl Shares {
-    pub(crate) fn start(options: ShareOptions, stopping: &Stopping) -> Arc<Shares> {
+    pub fn start(options: ShareOptions, stopping: &Stopping) -> Arc<Shares> {
         let ShareOptions {
             cluster,
             partitions,
@@ -117,7 +117,7 @@ impl Shares {
         shares
     }
 
-    pub(crate) fn open_account(&self, user: &str, group: &str) -> Arc<GroupAccount> {
+    pub fn open_account(&self, user: &str, group: &str) -> Arc<GroupAccount> {
         let (mut accounts, key) = (lock(&self.accounts), (Arc::from(group), user.to_owned()));
         if let Some(account) = accounts.get(&key).and_then(Weak::upgrade) {
             return account;
@@ -139,13 +139,13 @@ impl Shares {
     }
 
     /// Records whether an attempt has stored the letters of a group's records of `topic`.
-    pub(crate) fn report_letter_attempt<T>(&self, group: &str, topic: &str, outcome: &Result<T>) {
+    pub fn report_letter_attempt<T>(&self, group: &str, topic: &str, outcome: &Result<T>) {
         let cause = outcome.as_ref().err().map(|error| &error.message);
         lock(&self.letter_failures).on_attempt(Instant::now(), group, topic, cause);
     }
 
     /// Attaches a session to a share partition. The first one starts its load.
-    pub(crate) fn attach(
+    pub fn attach(
         self: &Arc<Self>,
         account: &Arc<GroupAccount>,
         holder: &ShareMember<Holder>,
@@ -172,7 +172,7 @@ impl Shares {
 }
 
 impl GroupAccount {
-    pub(crate) fn reserve(&self, bytes: usize) -> Result<Reservation> {
+    pub fn reserve(&self, bytes: usize) -> Result<Reservation> {
         self.memory.try_reserve(bytes).ok_or_else(|| {
             let message = format!(
                 "share group {:?} can get no more memory on this broker; use fewer members or partitions",

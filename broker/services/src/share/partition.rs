@@ -27,13 +27,13 @@ use crate::archive::reader::ArchiveCursor;
 
 /// A session's member id. It equals only its own clones, so that no other session can use its locks by naming the member.
 #[derive(Debug, Clone)]
-pub(crate) struct Holder(pub(crate) Arc<str>);
+pub struct Holder(pub Arc<str>);
 
-pub(crate) struct LedShare {
+pub struct LedShare {
     pub(super) shares: Arc<Shares>,
     pub(super) account: Arc<GroupAccount>,
     pub(super) log: PartitionHandle,
-    pub(crate) leader_epoch: LeaderEpoch,
+    pub leader_epoch: LeaderEpoch,
     pub(super) state: Mutex<State>,
     /// Signals a change to store, or a token to check.
     pub(super) store_due: Notify,
@@ -45,7 +45,7 @@ pub(crate) struct LedShare {
     waiting: AtomicUsize,
     cursor: Mutex<ArchiveCursor>,
     /// The average of the last read, which sizes the next.
-    pub(crate) bytes_per_offset: AtomicUsize,
+    pub bytes_per_offset: AtomicUsize,
     _memory: Reservation,
 }
 
@@ -71,26 +71,26 @@ pub(super) enum TokenStatus {
 }
 
 /// The offsets that a fetch should read. The first is available.
-pub(crate) struct NextRead {
-    pub(crate) offsets: Range<Offset>,
-    pub(crate) isolation: IsolationLevel,
+pub struct NextRead {
+    pub offsets: Range<Offset>,
+    pub isolation: IsolationLevel,
 }
 
 /// The records that a fetch may acquire from one read.
 #[derive(Clone, Copy)]
-pub(crate) struct Acquisition {
-    pub(crate) limit: RecordLimit,
+pub struct Acquisition {
+    pub limit: RecordLimit,
     /// The isolation level of the read.
-    pub(crate) isolation: IsolationLevel,
+    pub isolation: IsolationLevel,
     /// Whether the response has no records yet.
-    pub(crate) is_first: bool,
+    pub is_first: bool,
     /// Whether the member is claimed for a last delivery of this partition.
-    pub(crate) is_claimed: bool,
+    pub is_claimed: bool,
 }
 
 /// A session's use of a share partition. Dropping it releases the session's records.
-pub(crate) struct Attachment {
-    pub(crate) share: Arc<LedShare>,
+pub struct Attachment {
+    pub share: Arc<LedShare>,
     pub(super) holder: ShareMember<Holder>,
 }
 
@@ -133,13 +133,13 @@ impl LedShare {
     }
 
     /// Delivers no records until the coordinator has confirmed that the group was not reset.
-    pub(crate) fn check_token(&self) {
+    pub fn check_token(&self) {
         lock(&self.state).token = TokenStatus::Unchecked;
         self.store_due.notify_one();
     }
 
     /// Checks the token if no fetch has begun lately. A live reset takes the partition from all members, and leaves their sessions.
-    pub(crate) fn on_fetch(&self) {
+    pub fn on_fetch(&self) {
         let now = self.shares.clock.now().time;
         let last = lock(&self.state).fetched_at.replace(now);
         if last.is_some_and(|last| now.since(last) >= limits::SHARE_RECHECK_AFTER) {
@@ -147,22 +147,22 @@ impl LedShare {
         }
     }
 
-    pub(crate) fn closed_by(&self) -> Option<RequestError> {
+    pub fn closed_by(&self) -> Option<RequestError> {
         lock(&self.state).closed_by.clone()
     }
 
     /// A fetch holds this lock from `next_read` to `acquire` unless it must wait, so that two do not read the same batches.
-    pub(crate) fn lock_reading(&self) -> MutexGuard<'_, ArchiveCursor> {
+    pub fn lock_reading(&self) -> MutexGuard<'_, ArchiveCursor> {
         lock(&self.cursor)
     }
 
     /// Whether some member could acquire a record.
-    pub(crate) fn has_available_records(&self) -> bool {
+    pub fn has_available_records(&self) -> bool {
         self.limit_to_log(|machine| machine.first_available().map(|first| first..Offset::MAX)).is_some()
     }
 
     /// Counts the unfinished records; 0 unless the partition is loaded.
-    pub(crate) fn lag(&self) -> u64 {
+    pub fn lag(&self) -> u64 {
         lock(&self.state)
             .machine
             .as_ref()
@@ -196,12 +196,12 @@ impl LedShare {
         self.log.reader().epochs().start_after(self.leader_epoch)
     }
 
-    pub(crate) fn has_waiting_fetches(&self) -> bool {
+    pub fn has_waiting_fetches(&self) -> bool {
         self.waiting.load(Relaxed) > 0
     }
 
     /// Waits in the queue until records are available or it is closed. If this is dropped, the next fetch gets its turn.
-    pub(crate) async fn wait_for_turn(&self) {
+    pub async fn wait_for_turn(&self) {
         self.waiting.fetch_add(1, Relaxed);
         let _waiting = Waiting(&self.waiting);
         let turn = self.turns.notified();
@@ -211,13 +211,13 @@ impl LedShare {
     }
 
     /// Wakes the first waiting fetch if records are available. That one calls this again after it has acquired some.
-    pub(crate) fn offer(&self) {
+    pub fn offer(&self) {
         if self.has_available_records() {
             self.turns.notify_one();
         }
     }
 
-    pub(crate) fn offer_after(self: Arc<Self>, download: BoxFuture<'static, ()>) {
+    pub fn offer_after(self: Arc<Self>, download: BoxFuture<'static, ()>) {
         spawn_task("share download", async move {
             download.await;
             self.offer();
@@ -282,22 +282,22 @@ impl State {
 }
 
 impl Attachment {
-    pub(crate) fn next_read(&self, records: u64) -> Option<NextRead> {
+    pub fn next_read(&self, records: u64) -> Option<NextRead> {
         self.share.limit_to_log(|machine| machine.next_read(&self.holder, records))
     }
 
-    pub(crate) fn must_acknowledge_first(&self) -> bool {
+    pub fn must_acknowledge_first(&self) -> bool {
         lock(&self.share.state)
             .machine
             .as_ref()
             .is_some_and(|machine| machine.must_acknowledge_first(&self.holder))
     }
 
-    pub(crate) fn has_locks(&self) -> bool {
+    pub fn has_locks(&self) -> bool {
         lock(&self.share.state).machine.as_ref().is_some_and(|machine| machine.has_locks_of(&self.holder))
     }
 
-    pub(crate) fn is_next_last_delivery(&self) -> bool {
+    pub fn is_next_last_delivery(&self) -> bool {
         lock(&self.share.state)
             .machine
             .as_ref()
@@ -306,7 +306,7 @@ impl Attachment {
 
     /// Locks records of the batches that were read from `from`. Also returns whether they have failed so often that they need a
     /// response of their own. Such records are acquired only if `is_first`.
-    pub(crate) fn acquire(
+    pub fn acquire(
         &self,
         from: Offset,
         batches: &[LogBatch],
@@ -328,7 +328,7 @@ impl Attachment {
     }
 
     /// Locks the records again that the member acquired before this load. Fails unless the partition is loaded.
-    pub(crate) fn reclaim(&self, locks: &[EarlierLock]) -> Result<()> {
+    pub fn reclaim(&self, locks: &[EarlierLock]) -> Result<()> {
         let LedShare { log, leader_epoch, .. } = &*self.share;
         // After an unclean election, the offsets from the next epoch's start on belong to other records.
         let is_lost = |lock: &EarlierLock| {
@@ -351,7 +351,7 @@ impl Attachment {
     }
 
     /// Applies acknowledgements, and returns the receiver of their commit. Returns `None` unless the partition is loaded.
-    pub(crate) fn acknowledge(
+    pub fn acknowledge(
         &self,
         acknowledgements: &[Acknowledgement],
     ) -> Result<Option<oneshot::Receiver<Result<()>>>, AcknowledgeError> {

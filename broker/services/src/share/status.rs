@@ -7,13 +7,13 @@ use quire_base::tasks::join_all;
 use quire_engine::share::OldestRecord;
 use quire_host::clock::Clock;
 use quire_host::metadata_log::Metadata;
+use quire_peers::peers::request_kind;
 use quire_protocol::rpc::peer::{
     LogPosition, ShareStatus, ShareStatusRequest, ShareStatusResponse, request, response,
 };
 use quire_protocol::{BrokerId, CollectBTree, PartitionIndex, TopicId, TopicPartition, limits};
 
 use super::{Shares, lock};
-use crate::peers::request_kind;
 
 const PARTITIONS_PER_REQUEST: usize = 512;
 
@@ -35,7 +35,7 @@ pub(super) fn serve(shares: &Arc<Shares>) {
 
 impl Shares {
     /// Omits the partitions that are not loaded, and those whose leader does not respond.
-    pub(crate) async fn status(
+    pub async fn status(
         &self,
         group: &str,
         partitions: Vec<TopicPartition>,

@@ -7,8 +7,11 @@ use std::time::Duration;
 use prost::Message;
 use quire_base::tasks::join_all;
 use quire_base::threads::spawn_task;
+use quire_cluster::cluster::ClusterView;
 use quire_engine::group::{Request, Response, ShareRequest, ShareResponse, ShareToken};
 use quire_engine::share::{DeletedRecords, ShareState};
+use quire_peers::coordinator::Coordinators;
+use quire_peers::peers::{failure, request_kind};
 use quire_protocol::rpc::peer::share_outcome::Kind;
 use quire_protocol::rpc::peer::{
     DeletedOffsets, Failure, ShareOperation, ShareOutcome, ShareStatesRequest, ShareStatesResponse, request,
@@ -22,9 +25,6 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{LEADERS_ACCOUNT, lock};
-use crate::cluster::ClusterView;
-use crate::coordinator::Coordinators;
-use crate::peers::{failure, request_kind};
 
 /// How long a request is repeated. It outlasts a coordinator's failover, and ends before the request timeout of clients.
 const RETRY_TIME_MAX: Duration = Duration::from_secs(15);
@@ -104,7 +104,7 @@ impl StateStore {
 }
 
 /// Whether the error ends without an operator's help.
-pub(crate) fn is_temporary(error: &RequestError) -> bool {
+pub fn is_temporary(error: &RequestError) -> bool {
     error.code.is_retriable() && error.code != ErrorCode::LimitExceeded
 }
 

@@ -6,6 +6,8 @@ use std::sync::Arc;
 
 use quire_base::tasks::spawn;
 use quire_engine::transaction::request::{Request, TransactionalProducer};
+use quire_node::shutdown::Stopping;
+use quire_peers::peers::failure;
 use quire_protocol::rpc::peer::{AbandonRequest, AbandonResponse, request, response};
 use quire_protocol::{BrokerId, limits};
 use quire_shard::error::{RequestError, Result};
@@ -13,8 +15,6 @@ use tokio::sync::mpsc;
 
 use super::Transactions;
 use super::peer::{decode_producer, malformed};
-use crate::peers::failure;
-use crate::shutdown::Stopping;
 
 impl Transactions {
     /// Passes the transactions that this broker's group coordinators report to their own coordinators, until shutdown.

@@ -1,15 +1,14 @@
 //! Reports that a broker has started from a copy, whose partitions and coordinators may be from different moments.
 
+use quire_cluster::cluster::ClusterView;
 use quire_host::metadata_log::Metadata;
+use quire_node::findings::Finding;
+use quire_node::health_checks::Check;
 use quire_protocol::command;
 use quire_protocol::{TRANSACTIONS_TOPIC, sentence};
 
-use crate::cluster::ClusterView;
-use crate::findings::Finding;
-use crate::health_checks::Check;
-
 /// Raises the event, if the cluster has used transactions.
-pub(crate) fn report(cluster: &ClusterView) {
+pub fn report(cluster: &ClusterView) {
     if cluster.metadata.image().topic_named(TRANSACTIONS_TOPIC).is_none() {
         return;
     }

@@ -8,10 +8,9 @@ use std::sync::Arc;
 
 use quire_engine::controller::Image;
 use quire_engine::transaction::request::Participant;
+use quire_node::findings::Finding;
+use quire_node::health_checks::Check;
 use quire_protocol::{CollectBTree, Offset, ProducerId, TopicPartition, command, sentence};
-
-use crate::findings::Finding;
-use crate::health_checks::Check;
 
 /// In how many checks in a row a transaction must be unlisted. One is not enough, because a leader learns late that it was replaced.
 const UNLISTED_CHECKS_MIN: u8 = 2;
@@ -20,15 +19,15 @@ const NAMED_MAX: usize = 100;
 
 /// An open transaction that holds back readers of a partition.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct PartitionTransaction {
-    pub(crate) partition: TopicPartition,
-    pub(crate) write: PendingWrite,
-    pub(crate) producer: ProducerId,
+pub struct PartitionTransaction {
+    pub partition: TopicPartition,
+    pub write: PendingWrite,
+    pub producer: ProducerId,
 }
 
 /// The write that waits for a marker. It differs between the transactions of one producer.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum PendingWrite {
+pub enum PendingWrite {
     Records { first_offset: Offset },
     GroupOffset { group: Arc<str>, transaction_number: u32 },
 }
@@ -38,7 +37,7 @@ pub(crate) enum PendingWrite {
 pub(crate) struct HangingCheck(BTreeMap<PartitionTransaction, u8>);
 
 impl PartitionTransaction {
-    pub(crate) fn group(&self) -> Option<&str> {
+    pub fn group(&self) -> Option<&str> {
         match &self.write {
             PendingWrite::Records { .. } => None,
             PendingWrite::GroupOffset { group, .. } => Some(group),
@@ -115,7 +114,7 @@ impl HangingCheck {
 }
 
 /// Names the hanging transactions whose topic and group are `visible`, and counts the others.
-pub(crate) fn findings(
+pub fn findings(
     hanging: &[PartitionTransaction],
     image: &Image,
     visible: impl Fn(&str, Option<&str>) -> bool,

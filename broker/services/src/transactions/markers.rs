@@ -8,6 +8,8 @@ use std::sync::Arc;
 use quire_base::tasks::join_all;
 use quire_engine::transaction::request::{MarkerOutcome, MarkerStatus, Markers, Participant, Request};
 use quire_host::clock::{Clock, SystemClock};
+use quire_node::shutdown::Stopping;
+use quire_peers::coordinator::Coordinators;
 use quire_protocol::batch::Marker;
 use quire_protocol::{BrokerId, TopicId, command, limits};
 use quire_shard::Partitions;
@@ -17,8 +19,6 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::{Transactions, peer};
-use crate::coordinator::Coordinators;
-use crate::shutdown::Stopping;
 
 /// Writes markers to the partitions and groups that this broker leads.
 pub(super) struct MarkerWriter {

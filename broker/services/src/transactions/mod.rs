@@ -1,8 +1,8 @@
 //! Hosts the transaction state machine on `__transaction_state`, writes its markers, and finds hanging transactions.
 
 mod abandoned;
-pub(crate) mod copied;
-pub(crate) mod hanging;
+pub mod copied;
+pub mod hanging;
 mod hold;
 mod markers;
 mod monitor;
@@ -10,73 +10,61 @@ mod participants;
 mod peer;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::sync::atomic::Ordering;
 
 use futures_util::future::try_join_all;
 use quire_base::log_throttle::LogThrottle;
 use quire_base::tasks::spawn;
 use quire_base::threads;
-use quire_engine::coordination::{Now, Rejection};
-use quire_engine::transaction::record::EndCause;
+use quire_cluster::cluster::ClusterView;
+use quire_engine::coordination::Rejection;
 use quire_engine::transaction::request::{
-    Enlistment, Markers, Participant, Request, Response, TransactionDescription, TransactionFilter,
+    Enlistment, Participant, Request, Response, TransactionDescription, TransactionFilter,
     TransactionalProducer,
 };
-use quire_engine::transaction::{Notice, TransactionError, TransactionMachine, TransactionSettings};
+use quire_engine::transaction::{TransactionError, TransactionMachine};
 use quire_host::clock::SystemClock;
 use quire_host::metadata_log::Metadata;
-use quire_protocol::transaction::{TransactionNumber, TransactionOutcome};
-use quire_protocol::{BrokerId, ErrorCode, TRANSACTIONS_TOPIC, TopicPartition, limits};
+use quire_node::shutdown::Stopping;
+use quire_peers::coordinator::transactions::TransactionContext;
+use quire_peers::coordinator::{CoordinatorLocation, Coordinators, Runners, topic};
+use quire_peers::peers::{Peers, request_kind};
+use quire_protocol::transaction::TransactionNumber;
+use quire_protocol::{BrokerId, ErrorCode, TRANSACTIONS_TOPIC, TopicPartition};
 use quire_shard::Partitions;
 use quire_shard::error::{RequestError, Result};
 use tokio::sync::{mpsc, watch};
 
-use crate::cluster::ClusterView;
-use crate::coordinator::{CoordinatorLocation, Coordinators, HostedCoordinator, Runners, topic};
-use crate::peers::{Peers, request_kind};
-use crate::shutdown::Stopping;
 use hanging::PartitionTransaction;
 use markers::MarkerWriter;
 
 /// This broker's part in transactions.
-pub(crate) struct Transactions {
+pub struct Transactions {
     runners: Arc<Runners<TransactionMachine>>,
     peers: Peers,
     local: MarkerWriter,
     /// The transactions that hang in the partitions and groups that this broker leads, as of the last check.
-    pub(crate) hanging: watch::Sender<Vec<PartitionTransaction>>,
+    pub hanging: watch::Sender<Vec<PartitionTransaction>>,
     /// For transactions that an operator aborts.
-    pub(crate) abort_log: LogThrottle,
+    pub abort_log: LogThrottle,
     /// For transactions that a topic with `sync=interval` refuses.
-    pub(crate) sync_refusal_log: LogThrottle,
+    pub sync_refusal_log: LogThrottle,
 }
 
 /// The transactions that this broker coordinates, for metrics.
 #[derive(Debug)]
-pub(crate) struct TransactionCounts {
-    pub(crate) commits: u64,
+pub struct TransactionCounts {
+    pub commits: u64,
     /// Includes the timeouts.
-    pub(crate) aborts: u64,
-    pub(crate) timeouts: u64,
+    pub aborts: u64,
+    pub timeouts: u64,
     /// Open, or waiting for markers.
-    pub(crate) open: usize,
-}
-
-/// Shared by the transaction coordinators of this broker.
-pub(crate) struct TransactionContext {
-    /// Unbounded, because each transaction has one round of markers at a time, and the receiver never waits.
-    markers: mpsc::UnboundedSender<Markers>,
-    commits: AtomicU64,
-    aborts: AtomicU64,
-    timeouts: AtomicU64,
-    eviction_log: LogThrottle,
-    timeout_log: LogThrottle,
+    pub open: usize,
 }
 
 impl Transactions {
     /// Starts the coordinators and the search for hanging transactions, which run until shutdown, and serves other brokers.
-    pub(crate) fn start(
+    pub fn start(
         cluster: &ClusterView,
         partitions: Partitions,
         groups: Coordinators,
@@ -84,9 +72,7 @@ impl Transactions {
         stopping: Stopping,
     ) -> Arc<Transactions> {
         let (markers, requested) = mpsc::unbounded_channel();
-        let (commits, aborts, timeouts, eviction_log, timeout_log) = Default::default();
-        let context =
-            Arc::new(TransactionContext { markers, commits, aborts, timeouts, eviction_log, timeout_log });
+        let context = Arc::new(TransactionContext::new(markers));
         let runners = Runners::new(Arc::new(cluster.metadata.clone()), cluster.broker, context);
         let abandoned = groups.abandoned_transactions();
         let local = MarkerWriter { partitions: partitions.clone(), groups, clock: clock.clone() };
@@ -104,17 +90,12 @@ impl Transactions {
     }
 
     /// Returns the coordinator of a transactional id according to this broker's metadata.
-    pub(crate) fn locate(&self, transactional_id: &str) -> Result<CoordinatorLocation> {
+    pub fn locate(&self, transactional_id: &str) -> Result<CoordinatorLocation> {
         self.runners.locate(transactional_id)
     }
 
     /// Sends a request to the id's coordinator on this broker. Fails if another broker coordinates the id.
-    pub(crate) async fn send(
-        &self,
-        principal: &str,
-        transactional_id: &str,
-        request: Request,
-    ) -> Result<Response> {
+    pub async fn send(&self, principal: &str, transactional_id: &str, request: Request) -> Result<Response> {
         let location = self.locate(transactional_id)?;
         if location.leader != self.runners.broker {
             let message = format!("broker {} coordinates the transactional id", location.leader);
@@ -124,7 +105,7 @@ impl Transactions {
     }
 
     /// Adds or verifies participants at the coordinator, on whichever broker it runs.
-    pub(crate) async fn enlist(
+    pub async fn enlist(
         &self,
         principal: &str,
         sender: TransactionalProducer,
@@ -158,7 +139,7 @@ impl Transactions {
     }
 
     /// Like [`Self::enlist`], but fails if another broker coordinates the id.
-    pub(crate) async fn enlist_here(
+    pub async fn enlist_here(
         &self,
         principal: &str,
         sender: TransactionalProducer,
@@ -176,7 +157,7 @@ impl Transactions {
     }
 
     /// Lists the transactional ids of all coordinators that this broker leads. Fails if one of them is not ready.
-    pub(crate) async fn list(
+    pub async fn list(
         &self,
         principal: &str,
         filter: &TransactionFilter,
@@ -201,7 +182,7 @@ impl Transactions {
     }
 
     /// Reads the counts from memory, because a request would wait for a commit.
-    pub(crate) async fn counts(&self) -> TransactionCounts {
+    pub async fn counts(&self) -> TransactionCounts {
         let open = self.runners.inspect_all(|_, coordinator| {
             coordinator.machine().records().values().filter(|it| !it.is_idle()).count()
         });
@@ -213,63 +194,7 @@ impl Transactions {
     }
 }
 
-impl HostedCoordinator for TransactionMachine {
-    type Context = Arc<TransactionContext>;
-
-    const TOPIC: &'static str = TRANSACTIONS_TOPIC;
-    const ENTITY_NAME: &'static str = "transaction";
-
-    fn create(_: &Arc<TransactionContext>) -> TransactionMachine {
-        TransactionMachine::new(TransactionSettings::default())
-    }
-
-    fn timeout(_: &Request) -> Duration {
-        limits::GROUP_RESPONSE_TIME_MAX
-    }
-
-    fn is_read(request: &Request) -> bool {
-        matches!(request, Request::Describe { .. } | Request::List(_))
-    }
-
-    /// Results of markers and releases take no slot, because the requests that hold the slots wait for them.
-    fn queue_slots(request: &Request) -> Option<usize> {
-        (!matches!(request, Request::MarkerResult { .. } | Request::ReleaseCommits(_))).then_some(1)
-    }
-
-    fn on_notice(context: &Arc<TransactionContext>, _: Now, notice: Notice) {
-        match notice {
-            // The receiver is gone only during a shutdown.
-            Notice::WriteMarkers(markers) => drop(context.markers.send(markers)),
-            Notice::Decided { transactional_id, end } => {
-                let counter = match end.outcome {
-                    TransactionOutcome::Commit => &context.commits,
-                    TransactionOutcome::Abort => &context.aborts,
-                };
-                counter.fetch_add(1, Ordering::Relaxed);
-                if end.cause == EndCause::Timeout {
-                    context.timeouts.fetch_add(1, Ordering::Relaxed);
-                    if let Some(not_logged) = context.timeout_log.try_log() {
-                        tracing::warn!(
-                            transactional_id = %transactional_id.escape_debug(), producer = %end.producer.id, not_logged,
-                            "a transaction timed out and was aborted; a Kafka client may report its producer as fenced"
-                        );
-                    }
-                }
-            }
-            Notice::Evicted { transactional_id, principal } => {
-                if let Some(not_logged) = context.eviction_log.try_log() {
-                    tracing::warn!(
-                        transactional_id = %transactional_id.escape_debug(), %principal, not_logged,
-                        "a transactional id was removed: its coordinator keeps no more ids of this user, and this one was unused \
-                         for longest"
-                    );
-                }
-            }
-        }
-    }
-}
-
-pub(crate) fn unexpected_response() -> RequestError {
+pub fn unexpected_response() -> RequestError {
     RequestError::new(ErrorCode::Internal, "the transaction coordinator sent an unexpected response")
 }
 

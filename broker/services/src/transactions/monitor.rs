@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quire_cluster::cluster::ClusterView;
 use quire_engine::controller::image::mirrors::MirrorState;
+use quire_node::findings::{Findings, Reporter};
+use quire_node::shutdown::Stopping;
 
 use super::Transactions;
 use super::hanging::{self, HangingCheck, PartitionTransaction, PendingWrite};
-use crate::cluster::ClusterView;
-use crate::findings::{Findings, Reporter};
-use crate::shutdown::Stopping;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 

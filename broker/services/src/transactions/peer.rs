@@ -6,6 +6,7 @@ use std::time::Duration;
 use quire_engine::transaction::request::{
     Enlistment, MarkerOutcome, MarkerStatus, Participant, TransactionalProducer,
 };
+use quire_peers::peers::{PeerError, Peers, failure};
 use quire_protocol::batch::{Marker, ProducerIdentity};
 use quire_protocol::rpc::peer::{
     self, EnlistRequest, EnlistResponse, Failure, MarkersRequest, MarkersResponse, request, response,
@@ -17,7 +18,6 @@ use quire_protocol::{
 use quire_shard::error::{RequestError, Result};
 
 use super::Transactions;
-use crate::peers::{PeerError, Peers, failure};
 
 /// The timeout of a request with markers. The leader has time to commit them, and the request ends before they are repeated.
 const MARKERS_TIME_MAX: Duration = limits::MARKER_COMMIT_TIME_MAX.saturating_add(Duration::from_secs(1));

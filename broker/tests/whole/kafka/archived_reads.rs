@@ -9,7 +9,7 @@ use kafka_protocol::messages::offset_for_leader_epoch_request::{
 };
 use kafka_protocol::messages::{FetchRequest, OffsetForLeaderEpochRequest};
 use quire_broker::Broker;
-use quire_broker::config::{BucketUrl, Config};
+use quire_node::config::{BucketUrl, Config};
 use quire_protocol::batch::{BatchHeader, Records};
 use quire_protocol::rpc::control::position::At;
 use quire_protocol::rpc::control::{ListOffsetsRequest, PartitionPosition, Position, request, response};

@@ -9,7 +9,7 @@ use kafka_protocol::messages::offset_for_leader_epoch_request::{
 use kafka_protocol::messages::{
     BrokerId, CreateTopicsRequest, FetchRequest, FindCoordinatorRequest, OffsetForLeaderEpochRequest,
 };
-use quire_broker::config::FirstStart;
+use quire_node::config::FirstStart;
 use quire_protocol::rpc::control::{DrainBrokerRequest, request};
 use quire_test_support::{EmbeddedCluster, wait_until};
 use uuid::Uuid;

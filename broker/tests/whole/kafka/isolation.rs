@@ -16,7 +16,8 @@ use kafka_protocol::messages::{
 };
 use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, UdpPoller};
-use quire_broker::{Builder, Sockets};
+use quire_broker::Builder;
+use quire_node::net::sockets::Sockets;
 use quire_protocol::rpc::control::{HelloRequest, request, response};
 use quire_protocol::{TRANSACTIONS_TOPIC, limits};
 use quire_test_support::{EmbeddedCluster, wait_until};

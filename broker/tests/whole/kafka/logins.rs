@@ -12,7 +12,8 @@ use kafka_protocol::messages::{
     AlterUserScramCredentialsRequest, ApiVersionsRequest, DescribeClientQuotasRequest,
     DescribeUserScramCredentialsRequest, SaslAuthenticateRequest, SaslHandshakeRequest,
 };
-use quire_broker::{Broker, Config, KafkaProbe};
+use quire_broker::{Broker, Config};
+use quire_node::kafka_probe::KafkaProbe;
 use quire_protocol::rpc::control::PasswordRotation;
 use quire_protocol::rpc::control::{
     CertifyUserRequest, ChangeUserRequest, change_user_request::Change, request, response,

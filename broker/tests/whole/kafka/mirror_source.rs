@@ -8,7 +8,7 @@ use kafka_protocol::messages::offset_commit_request::{
 };
 use kafka_protocol::messages::{FindCoordinatorRequest, OffsetCommitRequest};
 use quire_broker::Config;
-use quire_broker::mirror_source::{FetchLimits, GroupOffset, OffsetSpec, Source};
+use quire_node::mirror_source::{FetchLimits, GroupOffset, OffsetSpec, Source};
 use quire_protocol::Offset;
 use quire_test_support::HANG_TIMEOUT;
 

@@ -7,8 +7,7 @@ use std::path::Path;
 
 use anyhow::{Result, ensure};
 use futures_util::future::try_join_all;
-use quire_broker::config::HostPort;
-use quire_broker::{Broker, Config};
+use quire_broker::{Broker, Config, HostPort};
 use quire_client::{BrokerId, Client, NewTopic, Offset, PartitionIndex};
 use quire_test_support::{eventually, reserve_address, unpack_fixture};
 use tempfile::TempDir;

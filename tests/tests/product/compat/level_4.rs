@@ -6,10 +6,10 @@
 use std::fs;
 
 use anyhow::{Context, Result};
-use quire_broker::catalog::Catalog;
 use quire_client::archive::RestoreOptions;
 use quire_client::mirror::TopicSelection;
 use quire_client::{Client, Offset, Timestamp};
+use quire_cluster::catalog::Catalog;
 use quire_storage::disk::OsDisk;
 use tokio::time::timeout;
 

@@ -6,9 +6,9 @@
 use std::fs;
 
 use anyhow::{Context, Result};
-use quire_broker::catalog::Catalog;
 use quire_client::mirror::TopicSelection;
 use quire_client::{Client, Offset, PartitionIndex};
+use quire_cluster::catalog::Catalog;
 use quire_protocol::TopicPartition;
 use quire_storage::disk::OsDisk;
 

@@ -4,8 +4,8 @@
 //! 0.1.6 wrote these fixtures, through `fixtures/write-level-6`.
 
 use anyhow::{Context, Result};
-use quire_broker::catalog::Catalog;
 use quire_client::{BrokerId, Offset};
+use quire_cluster::catalog::Catalog;
 use quire_engine::controller::Image;
 use quire_engine::controller::image::origin::Origin;
 use quire_storage::disk::OsDisk;

@@ -6,8 +6,8 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use quire_broker::catalog::Catalog;
 use quire_client::{Attempt, Client, DeadLetter, HandlerError, Offset, Position, Timestamp};
+use quire_cluster::catalog::Catalog;
 use quire_storage::disk::OsDisk;
 use tokio::sync::mpsc;
 use tokio::time::timeout;

@@ -1,8 +1,8 @@
 //! Detects principals and prefixes in other systems' syntax. Brokers compare exactly, so these never match.
 
-use quire_broker::mirror_source::is_subject;
 use quire_command::failure::Failure;
 use quire_command::output::shell_quote;
+use quire_node::tls::subjects::is_subject;
 
 /// Rejects Kafka's `User:alice`, a subject as OpenSSL writes it, and spaces around a name.
 ///

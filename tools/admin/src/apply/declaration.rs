@@ -4,11 +4,13 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
 use clap::ValueEnum;
-use quire_broker::checks;
 use quire_client::acl::ResourceType;
 use quire_client::quota::{QuotaChange, QuotaEntity, QuotaName};
 use quire_client::{AclOperation, Permissions};
 use quire_command::flags::JsonArg;
+use quire_engine::controller::access::quotas;
+use quire_engine::controller::image::acls;
+use quire_engine::{controller, group_config};
 use quire_protocol::quantity::Unit;
 use quire_protocol::topic_config::{TopicConfig, TopicConfigError, find_noted, in_plain_numbers};
 use quire_protocol::{CollectBTree, group_name, is_internal_topic, limits};
@@ -125,7 +127,7 @@ impl Declaration {
 
     fn add_topic(&mut self, entry: &Fields) -> Result<(), Problem> {
         let name = entry.required("name")?;
-        checks::check_topic_name(name).map_err(|why| entry.problem("name", why))?;
+        controller::check_topic_name(name).map_err(|why| entry.problem("name", why))?;
         if is_internal_topic(name) {
             return Err(entry.problem("name", format!("{name} is internal, and the brokers create it")));
         }
@@ -156,7 +158,7 @@ impl Declaration {
     fn add_user(&mut self, entry: &Fields, read_secret: ReadSecret) -> Result<(), Problem> {
         let name = entry.required("name")?;
         spelling::check_plain_name(name).map_err(|failure| entry.refusal("name", &failure))?;
-        checks::check_user_name(name).map_err(|why| entry.problem("name", why))?;
+        controller::check_user_name(name).map_err(|why| entry.problem("name", why))?;
         for given in entry.texts("may")? {
             let permission = parse_permission(name, given).map_err(|failure| entry.refusal("", &failure));
             let at = entry.node("may").map_or(entry.at, |node| node.at);
@@ -194,24 +196,24 @@ impl Declaration {
     fn store(&mut self, permission: Permission) -> Result<(), String> {
         // Brokers store a permission on "orders, invoices", although it can match no topic.
         topic_or_prefix(&permission)
-            .map_or(Ok(()), checks::check_topic_name)
+            .map_or(Ok(()), controller::check_topic_name)
             .map_err(|why| why.to_string())?;
         match permission {
             Permission::Role(acl) => {
                 let operation = match acl.operation {
-                    AclOperation::Produce => checks::Role::Produce,
-                    AclOperation::Consume => checks::Role::Consume,
-                    AclOperation::Join => checks::Role::Join,
-                    AclOperation::Manage => checks::Role::Manage,
-                    AclOperation::Administer => checks::Role::Administer,
+                    AclOperation::Produce => acls::Role::Produce,
+                    AclOperation::Consume => acls::Role::Consume,
+                    AclOperation::Join => acls::Role::Join,
+                    AclOperation::Manage => acls::Role::Manage,
+                    AclOperation::Administer => acls::Role::Administer,
                 };
                 let stored =
-                    checks::Acl { principal: acl.principal.clone(), operation, prefix: acl.prefix.clone() };
-                checks::check_acl(&stored).map(|()| self.permissions.acls.push(acl))
+                    acls::Acl { principal: acl.principal.clone(), operation, prefix: acl.prefix.clone() };
+                controller::check_acl(&stored).map(|()| self.permissions.acls.push(acl))
             }
             Permission::Entries(entries) => entries
                 .iter()
-                .try_for_each(checks::check_acl_binding)
+                .try_for_each(controller::check_acl_binding)
                 .map(|()| self.permissions.bindings.extend(entries)),
         }
         .map_err(|why| why.to_string())
@@ -236,7 +238,7 @@ impl Declaration {
         if change.set.is_empty() {
             return Err(entry.problem("", "a quota needs produce, consume, connections or partitions"));
         }
-        checks::check_quota(&change).map_err(|why| entry.problem("", why))?;
+        quotas::check_change(&change).map_err(|why| entry.problem("", why))?;
         insert_once(&mut self.quotas, entity, change, entry)
     }
 }
@@ -324,7 +326,7 @@ fn described_value(name: &str, given: &str) -> Result<String, TopicConfigError> 
 
 /// Returns the value of a group's setting as a broker stores it, so that `2m` equals `120000`.
 fn stored_group_value(name: &str, given: &str) -> Result<String, String> {
-    let key = checks::find_group_setting(name)?;
+    let key = group_config::keys::find(name)?;
     key.normalize(given).or_else(|_| {
         let given = plain_number(given);
         let count = Unit::of(name).and_then(|unit| unit.count(&given));

@@ -5,9 +5,9 @@ use std::io;
 use std::path::Path;
 
 use quire_base::whole_file;
-use quire_broker::config::cause_in_line;
 use quire_command::advice;
 use quire_command::failure::Failure;
+use quire_node::config::cause_in_line;
 use quire_protocol::text;
 use serde::de::{Deserializer, MapAccess, Visitor};
 use serde_json::value::RawValue;

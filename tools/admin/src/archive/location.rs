@@ -4,9 +4,9 @@ use std::path::Path;
 use std::sync::Arc;
 
 use quire_archive::{Bucket, BucketUrl};
-use quire_broker::config::ArchiveConfig;
 use quire_command::failure::Failure;
 use quire_command::output::one_line;
+use quire_node::config::ArchiveConfig;
 
 /// The endpoint and the credentials come from a broker's configuration file and the environment.
 pub(super) fn open_bucket(url: &BucketUrl, config: Option<&Path>) -> Result<Arc<dyn Bucket>, Failure> {

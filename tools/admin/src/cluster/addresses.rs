@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quire_base::{names, tcp};
-use quire_broker::KafkaProbe;
-use quire_broker::config::HostPort;
 use quire_client::{Broker, BrokerId, BrokerState, ClusterReport, Finding, Severity};
 use quire_command::failure::describe_io;
+use quire_node::config::HostPort;
+use quire_node::kafka_probe::KafkaProbe;
 use tokio::net::UdpSocket;
 use tokio::time::timeout;
 

@@ -9,14 +9,12 @@ pub mod elect;
 pub mod operations;
 pub mod ready;
 pub mod rebalance;
-pub mod recover;
 pub mod tokens;
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
-use quire_broker::ClientCredentials;
 use quire_client::{Client, Profile};
 use quire_command::CommandFuture;
 use quire_command::advice;
@@ -33,6 +31,9 @@ const DEFAULT_PROFILE_NAME: &str = "cluster";
 
 /// How long to wait for the broker list when writing a profile.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Gives a profile a new administrator's certificate, signed with the authority in a data directory. Only the broker's code can read that.
+pub type RenewCertificate = fn(Profile, &Path) -> Profile;
 
 /// What to do with the cluster.
 #[derive(Debug, Subcommand)]
@@ -60,8 +61,6 @@ pub enum ClusterCommand {
     Rebalance(rebalance::RebalanceArgs),
     /// Elect leaders for all partitions without one, after damage or a restore from copies
     Elect(elect::ElectArgs),
-    /// Make one broker the whole cluster, after the others were lost for good
-    Recover(recover::RecoverArgs),
 }
 
 /// A profile from a data directory, or one that there is.
@@ -89,14 +88,22 @@ pub struct ProfileArgs {
 ///
 /// # Errors
 /// If a request fails, or a file cannot be read or written.
-pub fn run<'a>(choice: &'a ClusterChoice, command: &'a ClusterCommand) -> CommandFuture<'a> {
-    Box::pin(execute(choice, command))
+pub fn run<'a>(
+    choice: &'a ClusterChoice,
+    command: &'a ClusterCommand,
+    renew: RenewCertificate,
+) -> CommandFuture<'a> {
+    Box::pin(execute(choice, command, renew))
 }
 
-async fn execute(choice: &ClusterChoice, command: &ClusterCommand) -> Result<Exit, Failure> {
+async fn execute(
+    choice: &ClusterChoice,
+    command: &ClusterCommand,
+    renew: RenewCertificate,
+) -> Result<Exit, Failure> {
     let work = async |client: &Client| match command {
         ClusterCommand::Token(args) => tokens::run(client, args).await,
-        ClusterCommand::Profile(_) | ClusterCommand::Recover(_) => Ok(()),
+        ClusterCommand::Profile(_) => Ok(()),
         ClusterCommand::Status(_) | ClusterCommand::Ready(_) => Ok(()),
         ClusterCommand::Authority(command) => authority::run(client, command).await,
         ClusterCommand::Defaults(args) => defaults::run(client, args).await,
@@ -106,9 +113,6 @@ async fn execute(choice: &ClusterChoice, command: &ClusterCommand) -> Result<Exi
         ClusterCommand::Rebalance(args) => rebalance::run(client, args).await,
         ClusterCommand::Elect(args) => elect::run(client, args).await,
     };
-    if let ClusterCommand::Recover(args) = command {
-        return recover::run(args).await.map(|()| Exit::Done);
-    }
     if let ClusterCommand::Status(args) = command {
         return connect::with_client(choice, async |client| operations::show_status(client, args.json).await)
             .await;
@@ -118,7 +122,7 @@ async fn execute(choice: &ClusterChoice, command: &ClusterCommand) -> Result<Exi
     }
     if let ClusterCommand::Profile(args) = command {
         let written = match &args.data {
-            Some(data) => write_profile(choice, data, args).await,
+            Some(data) => write_profile(choice, renew(read_profile(data).await?, data), args).await,
             None => refresh_profile(choice).await,
         };
         return written.map(|()| Exit::Done);
@@ -126,8 +130,7 @@ async fn execute(choice: &ClusterChoice, command: &ClusterCommand) -> Result<Exi
     connect::with_client(choice, work).await.map(|()| Exit::Done)
 }
 
-async fn write_profile(choice: &ClusterChoice, data: &Path, args: &ProfileArgs) -> Result<(), Failure> {
-    let profile = with_new_certificate(read_profile(data).await?, data);
+async fn write_profile(choice: &ClusterChoice, profile: Profile, args: &ProfileArgs) -> Result<(), Failure> {
     let profile = match args.address.as_ref().or(choice.broker_address.as_ref()) {
         Some(address) => profile.at(format!("quire://{}", address.trim_start_matches("quire://"))),
         None => profile,
@@ -232,22 +235,6 @@ pub fn bootstrap_list(known: &str, others: impl IntoIterator<Item = String>) -> 
 
 fn split_addresses(address: &str) -> impl Iterator<Item = &str> {
     address.trim_start_matches("quire://").split(',').map(str::trim)
-}
-
-/// Gives the profile a new certificate, because the stored one may have expired or been revoked.
-fn with_new_certificate(profile: Profile, data: &Path) -> Profile {
-    let passphrase = std::env::var("QUIRE_CA_PASSPHRASE").ok().filter(|text| !text.is_empty());
-    match ClientCredentials::sign_in(data, passphrase.as_deref()) {
-        Ok(new) => {
-            profile.cluster_authority_pem(&new.authority_pem).identity_pem(new.certificate_pem, new.key_pem)
-        }
-        Err(error) => {
-            output::note(&format!(
-                "no new certificate was signed, so the profile has the one from the data directory: {error}"
-            ));
-            profile
-        }
-    }
 }
 
 async fn read_profile(data: &Path) -> Result<Profile, Failure> {

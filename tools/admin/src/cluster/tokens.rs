@@ -83,7 +83,7 @@ async fn list(client: &Client, json: bool) -> Result<(), Failure> {
 
 /// Returns the id of a whole token.
 fn id_of(token: &str) -> Option<String> {
-    token.parse::<quire_broker::JoinToken>().ok().map(|token| token.id())
+    token.parse::<quire_node::tls::token::JoinToken>().ok().map(|token| token.id())
 }
 
 pub(crate) fn format_table(tokens: &[JoinToken]) -> String {

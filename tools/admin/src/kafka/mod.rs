@@ -9,8 +9,6 @@ use clap::{Args, Subcommand};
 use futures_util::future::join_all;
 use quire_base::names::timeout_after_lookup;
 use quire_base::tls::read_certificates;
-use quire_broker::KafkaProbe;
-use quire_broker::config::{HostPort, KafkaSecurity};
 use quire_client::DEFAULT_PORT;
 use quire_command::CommandFuture;
 use quire_command::choice::ClusterChoice;
@@ -18,6 +16,8 @@ use quire_command::cluster_flags::with_cluster_flags;
 use quire_command::failure::{Exit, Failure};
 use quire_command::flags::{JsonArg, path_parser};
 use quire_command::output;
+use quire_node::config::{HostPort, KafkaSecurity};
+use quire_node::kafka_probe::KafkaProbe;
 use quire_protocol::pem;
 use serde_json::json;
 

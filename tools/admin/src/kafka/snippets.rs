@@ -1,7 +1,7 @@
 //! Ready-to-paste configuration for each Kafka client library.
 
 use clap::ValueEnum;
-use quire_broker::KafkaProbe;
+use quire_node::kafka_probe::KafkaProbe;
 use serde_json::{Value, json};
 
 const MECHANISM: &str = "SCRAM-SHA-512";

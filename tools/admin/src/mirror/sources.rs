@@ -3,11 +3,11 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use quire_broker::mirror_source::{
-    MappingRules, ResponseError, Source, SourceError, SourceGroup, load_mapping_rules, load_sources,
-};
 use quire_command::failure::Failure;
 use quire_command::flags::path_parser;
+use quire_node::config::external::load_mapping_rules;
+use quire_node::mirror_source::{ResponseError, Source, SourceError, SourceGroup, load_sources};
+use quire_node::tls::mapping_rules::MappingRules;
 use quire_protocol::limits;
 
 /// The file that describes the sources.

@@ -158,7 +158,8 @@ impl UndeleteArgs {
 async fn check_name(admin: &Admin, args: &UndeleteArgs, topic: &DeletedTopic) -> Result<(), Failure> {
     let name = args.new_name.as_deref().unwrap_or(&topic.name);
     if args.preview.dry_run {
-        quire_broker::checks::check_topic_name(name).map_err(|error| Failure::usage(error.to_string()))?;
+        quire_engine::controller::check_topic_name(name)
+            .map_err(|error| Failure::usage(error.to_string()))?;
     }
     let is_taken = admin.list_topics().await?.iter().any(|other| other.name == name && other.id != topic.id);
     if is_taken && args.new_name.is_some() {

@@ -81,7 +81,7 @@ pub struct ConsumeArgs {
     topic: String,
     /// Where to start in each partition
     #[arg(long, value_name = "POSITION", default_value = "beginning", allow_hyphen_values = true)]
-    pub(crate) from: PositionOrOffsets,
+    pub from: PositionOrOffsets,
     /// Kafka's spelling of the default, --from beginning
     #[arg(long = "from-beginning", hide = true, conflicts_with = "from")]
     _from_beginning: bool,

@@ -10,6 +10,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use quire_cluster::catalog::{self, Catalog};
 use quire_command::advice;
 use quire_command::failure::Failure;
 use quire_protocol::{PartitionIndex, TopicId, TopicPartition};
@@ -17,7 +18,6 @@ use quire_storage::disk::{Disk, OsDisk};
 use quire_storage::{Journal, JournalView, log_dir};
 
 use super::read_failure;
-use quire_broker::catalog::{self, Catalog};
 
 const METADATA_DIR: &str = "metadata";
 const JOURNAL_DIR: &str = "journal";

@@ -5,8 +5,8 @@ use std::io::{self, Write};
 use std::ops::Range;
 
 use bytes::Bytes;
-use quire_broker::catalog;
 use quire_client::{ConsumeError, Position};
+use quire_cluster::catalog;
 use quire_command::advice;
 use quire_command::failure::{Exit, Failure};
 use quire_command::output::{self, Palette, counted, thousands};

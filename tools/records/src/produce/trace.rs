@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use quire_broker::traces::otlp::{KIND_PRODUCER, Span};
-use quire_broker::traces::{Exporter, TraceParent};
 use quire_command::output;
+use quire_node::traces::otlp::{KIND_PRODUCER, Span};
+use quire_node::traces::{Exporter, TraceParent};
 use quire_protocol::batch::{Header, Record};
 use quire_protocol::limits;
 

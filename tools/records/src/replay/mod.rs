@@ -194,7 +194,7 @@ impl ReplayArgs {
         Ok(ReadRange { from, until: times.until.map(Position::Timestamp), ..range })
     }
 
-    pub(crate) fn has_two_clusters(&self) -> bool {
+    pub fn has_two_clusters(&self) -> bool {
         self.into_profile.is_some()
     }
 

@@ -8,11 +8,11 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 use std::path::Path;
 use std::time::Duration;
 
-use quire_broker::config::HostPort;
 use quire_broker::{Broker, Builder};
 use quire_client::DEFAULT_PORT;
 use quire_command::failure::Failure;
 use quire_command::output;
+use quire_node::config::HostPort;
 
 use super::DevArgs;
 use crate::embedded::{ADMIN_PORT, connect_address};

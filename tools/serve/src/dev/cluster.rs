@@ -10,13 +10,14 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::join_all;
-use quire_broker::config::{FirstStart, HostPort};
-use quire_broker::{Broker, Builder, ClusterError, KafkaProbe, ShutdownReport, StartError};
+use quire_broker::{Broker, Builder, ClusterError, ShutdownReport, StartError};
 use quire_client::{BrokerState, Client, ClusterStatus, Profile};
 use quire_command::advice;
 use quire_command::failure::Failure;
 use quire_command::output::{self, counted};
 use quire_command::signals::StopSignals;
+use quire_node::config::{FirstStart, HostPort};
+use quire_node::kafka_probe::KafkaProbe;
 use quire_protocol::limits;
 use serde::Serialize;
 use tokio::task::JoinSet;

@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use quire_broker::BUILT_IN_CONSOLE_NAME;
 use quire_client::{Client, ClientConfig};
 use quire_command::choice::ClusterChoice;
 use quire_command::failure::Failure;
 use quire_command::{advice, output, scratch};
 use quire_console::{Console, Options};
+use quire_node::shutdown::BUILT_IN_CONSOLE_NAME;
 use quire_protocol::sync::lock;
 
 use super::DevArgs;

@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use clap::builder::BoolishValueParser;
-use quire_broker::config::{HostPort, listen_address};
+use quire_command::CommandFuture;
 use quire_command::advice;
 use quire_command::choice::ClusterChoice;
 use quire_command::cluster_flags::set_cluster;
@@ -27,6 +27,7 @@ use quire_command::schema::SchemaArgs;
 use quire_command::signals::{self, StopSignals};
 use quire_command::time;
 use quire_console::Console;
+use quire_node::config::{HostPort, listen_address};
 use quire_storage::disk::{Disk, OsDisk};
 use serde::Serialize;
 
@@ -110,7 +111,11 @@ pub struct DevArgs {
 ///
 /// # Errors
 /// If the data folder or a port cannot be used, or the profile not be written.
-pub async fn run(name: Option<&str>, args: &DevArgs) -> Result<Exit, Failure> {
+pub fn run<'a>(name: Option<&'a str>, args: &'a DevArgs) -> CommandFuture<'a> {
+    Box::pin(execute(name, args))
+}
+
+async fn execute(name: Option<&str>, args: &DevArgs) -> Result<Exit, Failure> {
     let mut stop = StopSignals::listen()?;
     signals::ignore_hangup()?;
     let environment = Environment::read(args)?;

@@ -2,17 +2,17 @@
 //!
 //! This grants nothing new: the secret admits brokers, and each of them gets such a certificate.
 
+use quire_node::config::{HostPort, InvalidMembers};
+use quire_node::net::sockets::Sockets;
+use quire_node::tls::authority::PublicKey;
+use quire_node::tls::join_secret::{JoinSecret, Prover};
 use quire_protocol::rpc::PROTOCOL_VERSION;
 use quire_protocol::rpc::join::{Administrator, JoinRequest, join_response};
 
 use super::client::{JoinError, resolve_host, send_join_request};
-use crate::config::{HostPort, InvalidMembers};
-use crate::net::sockets::Sockets;
-use crate::tls::authority::PublicKey;
-use crate::tls::join_secret::{JoinSecret, Prover};
 
 /// Asks a member to certify `key`.
-pub(crate) async fn request_certificate(
+pub async fn request_certificate(
     member: &HostPort,
     secret: &str,
     key: &PublicKey,

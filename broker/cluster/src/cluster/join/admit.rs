@@ -9,6 +9,17 @@ use futures_util::future::BoxFuture;
 use prost::Message;
 use quinn::{Connection, RecvStream};
 use quire_base::tasks::spawn_blocking;
+use quire_node::config::HostPort;
+use quire_node::net::endpoint::close_code;
+use quire_node::tls::authority::PublicKey;
+use quire_node::tls::certificates::admin_subject;
+use quire_node::tls::join_secret::{JoinSecret, Prover};
+use quire_node::tls::peers::{broker_subject, check_host_names};
+use quire_node::tls::seal;
+use quire_node::tls::seal::{SealKey, UnsealError};
+use quire_node::tls::signer::SignError;
+use quire_node::tls::token;
+use quire_peers::certificates::SignedCert;
 use quire_protocol::rpc::PROTOCOL_VERSION;
 use quire_protocol::rpc::join::{
     Administrator, Admission, JoinRequest, JoinResponse, Refusal, Seed, join_response,
@@ -17,20 +28,8 @@ use quire_protocol::sync::lock;
 use quire_protocol::{BrokerId, ErrorCode, command, limits};
 use tokio::time::timeout;
 
-use crate::config::HostPort;
-use crate::net::endpoint::close_code;
-use crate::tls::authority::PublicKey;
-use crate::tls::certificates::admin_subject;
-use crate::tls::join_secret::{JoinSecret, Prover};
-use crate::tls::live::SignedCert;
-use crate::tls::peers::{broker_subject, check_host_names};
-use crate::tls::seal;
-use crate::tls::seal::{SealKey, UnsealError};
-use crate::tls::signer::SignError;
-use crate::tls::token;
-
 /// The metadata operations that admitting a broker needs.
-pub(crate) trait JoinStore: fmt::Debug + Send + Sync + 'static {
+pub trait JoinStore: fmt::Debug + Send + Sync + 'static {
     /// Returns the cluster's certificate authority, encrypted.
     fn authority(&self) -> Option<Arc<[u8]>>;
 
@@ -55,7 +54,7 @@ pub(crate) trait JoinStore: fmt::Debug + Send + Sync + 'static {
 }
 
 /// The work for one connection that needs a running broker.
-pub(crate) trait JoinHandler: Sync {
+pub trait JoinHandler: Sync {
     /// Records the decision. It is called before the response is sent, with the hash of the presented token.
     fn record_join(&self, secret_hash: Option<[u8; 32]>, result: Result<BrokerId, ErrorCode>);
 
@@ -71,7 +70,7 @@ pub(crate) trait JoinHandler: Sync {
 
 /// Why a token could not be redeemed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum RedeemError {
+pub enum RedeemError {
     #[error("the token has expired; make a new one with '{}'", command!("cluster token"))]
     Expired,
     #[error("the token was used by another broker; make a new one with '{}'", command!("cluster token"))]
@@ -92,7 +91,7 @@ pub(crate) enum RedeemError {
 
 /// Admits brokers to the cluster.
 #[derive(Debug)]
-pub(crate) struct JoinServer {
+pub struct JoinServer {
     cluster_id: String,
     seal_key: Option<SealKey>,
     /// The shared secret, which admits members without a token.
@@ -130,7 +129,7 @@ impl RateLimiter {
 }
 
 impl JoinServer {
-    pub(crate) fn new(
+    pub fn new(
         cluster_id: String,
         seal_key: Option<SealKey>,
         secret: Option<JoinSecret>,
@@ -141,7 +140,7 @@ impl JoinServer {
     }
 
     /// Serves a connection of a broker that wants to join.
-    pub(crate) async fn serve(&self, connection: Connection, handler: &impl JoinHandler) {
+    pub async fn serve(&self, connection: Connection, handler: &impl JoinHandler) {
         let served = timeout(limits::JOIN_TIME_MAX, self.respond(&connection, handler)).await;
         if served.is_err() {
             connection.close(close_code(ErrorCode::TimedOut), b"it took too long");

@@ -9,6 +9,15 @@ use quinn::crypto::rustls::QuicClientConfig;
 use quinn::{ClientConfig, Connection, ConnectionError, VarInt};
 use quire_base::names;
 use quire_base::random::random;
+use quire_node::config::HostPort;
+use quire_node::net::endpoint;
+use quire_node::net::reset::ResetKey;
+use quire_node::net::sockets::Sockets;
+use quire_node::tls::authority::PublicKey;
+use quire_node::tls::issuers;
+use quire_node::tls::peers::PeerIdentity;
+use quire_node::tls::token::{Fingerprint, JoinToken};
+use quire_node::tls::verifier::{PresentedChain, Verifier};
 use quire_protocol::rpc::PROTOCOL_VERSION;
 use quire_protocol::rpc::join::{Admission, JoinRequest, JoinResponse, join_response};
 use quire_protocol::stream::ALPN_JOIN;
@@ -20,15 +29,6 @@ use rustls_pki_types::pem::PemObject;
 use tokio::time::timeout;
 
 use super::admit::{encode_frame, read_frame, refusal_code};
-use crate::config::HostPort;
-use crate::net::endpoint;
-use crate::net::reset::ResetKey;
-use crate::net::sockets::Sockets;
-use crate::tls::authority::PublicKey;
-use crate::tls::issuers;
-use crate::tls::peers::PeerIdentity;
-use crate::tls::token::{Fingerprint, JoinToken};
-use crate::tls::verifier::{PresentedChain, Verifier};
 
 const CONNECT_TIME_MAX: Duration = Duration::from_secs(5);
 

@@ -15,6 +15,18 @@ use prost::Message;
 use quinn::{Endpoint, Incoming, ServerConfig, VarInt};
 use quire_base::random::random;
 use quire_base::threads::DedicatedRuntime;
+use quire_node::config::{Config, HostPort, Members};
+use quire_node::net::closable::SocketGuard;
+use quire_node::net::endpoint;
+use quire_node::net::reset::ResetKey;
+use quire_node::net::sockets::Sockets;
+use quire_node::tls::authority::{Authority, new_key};
+use quire_node::tls::certificates::{CertificatesError, Identity};
+use quire_node::tls::clients::{self, BrokerCertificate};
+use quire_node::tls::join_secret::Prover;
+use quire_node::tls::member::JoiningKeys;
+use quire_node::tls::peers::broker_subject;
+use quire_node::tls::trust::Trust;
 use quire_protocol::rpc::PROTOCOL_VERSION;
 use quire_protocol::rpc::join::{Admission, Empty, JoinRequest, JoinResponse, join_response};
 use quire_protocol::{BrokerId, limits};
@@ -23,18 +35,6 @@ use tokio::time::{sleep, timeout};
 use super::admit::{encode_frame, read_frame, wrong_secret_error};
 use super::client::{JoinError, check_certificate, resolve_host, send_join_request};
 use crate::cluster::{BootstrapError, ClusterError, WaitLogger, start_control_runtime};
-use crate::config::{Config, HostPort, Members};
-use crate::net::closable::SocketGuard;
-use crate::net::endpoint;
-use crate::net::reset::ResetKey;
-use crate::net::sockets::Sockets;
-use crate::tls::authority::{Authority, new_key};
-use crate::tls::certificates::{CertificatesError, Identity};
-use crate::tls::clients::{self, BrokerCertificate};
-use crate::tls::join_secret::Prover;
-use crate::tls::member::JoiningKeys;
-use crate::tls::peers::broker_subject;
-use crate::tls::trust::Trust;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How long the connections of a waiting broker get to close, before they are dropped.
@@ -293,9 +293,10 @@ async fn respond_empty(incoming: Incoming, server: &ServerConfig, members: &Memb
 mod tests {
     use std::assert_matches;
 
+    use quire_node::tls::authority::PublicKey;
+    use quire_node::tls::join_secret::JoinSecret;
+
     use super::*;
-    use crate::tls::authority::PublicKey;
-    use crate::tls::join_secret::JoinSecret;
 
     fn host_port(text: &str) -> HostPort {
         text.parse().expect("an address")

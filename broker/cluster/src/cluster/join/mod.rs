@@ -11,9 +11,9 @@
 //!
 //! Brokers with a list of [`members`] need no token: both sides prove a shared secret.
 
-pub(crate) mod administrator;
-pub(crate) mod admit;
-pub(crate) mod client;
+pub mod administrator;
+pub mod admit;
+pub mod client;
 pub(crate) mod members;
 pub(super) mod store;
 #[cfg(test)]

@@ -9,14 +9,14 @@ use quire_engine::controller::image::tokens::TokenIssuer;
 use quire_engine::controller::{Request, Response};
 use quire_host::clock::Clock;
 use quire_host::metadata_log::{Metadata, ProposeError};
+use quire_node::config::HostPort;
+use quire_node::tls::seal;
+use quire_node::tls::token::{Fingerprint, JoinToken};
 use quire_protocol::rpc::join::Seed;
 use quire_protocol::{BrokerId, ErrorCode, Timestamp};
 
 use super::admit::{JoinStore, RedeemError};
-use crate::config::HostPort;
 use crate::raft::RaftMetadata;
-use crate::tls::seal;
-use crate::tls::token::{Fingerprint, JoinToken};
 
 /// The lifetime of the token for a join by shared secret. It exceeds any clock skew between brokers.
 const ENROLLMENT_TOKEN_TTL_MS: i64 = 3_600_000;
@@ -28,7 +28,7 @@ pub(crate) struct MetadataJoinStore {
     pub(crate) clock: Arc<dyn Clock>,
 }
 
-pub(crate) async fn issue_token(
+pub async fn issue_token(
     metadata: &dyn Metadata,
     clock: &dyn Clock,
     age: Duration,

@@ -6,25 +6,25 @@ use std::sync::{Arc, Mutex};
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use quire_node::config::HostPort;
+use quire_node::net::endpoint;
+use quire_node::net::reset::ResetKey;
+use quire_node::tls::authority::{Authority, PublicKey, new_key};
+use quire_node::tls::certificates::Identity;
+use quire_node::tls::clients;
+use quire_node::tls::clients::BrokerCertificate;
+use quire_node::tls::peers::broker_subject;
+use quire_node::tls::seal;
+use quire_node::tls::seal::SealKey;
+use quire_node::tls::signer::SignError;
+use quire_node::tls::token::{Fingerprint, JoinToken};
+use quire_node::tls::trust::Trust;
+use quire_peers::certificates::SignedCert;
 use quire_protocol::rpc::join::{Admission, Seed};
 use quire_protocol::{BrokerId, ErrorCode, limits};
 
 use super::admit::{JoinHandler, JoinServer, JoinStore, RedeemError};
 use super::client::{JoinError, JoinOptions, join_with_token};
-use crate::config::HostPort;
-use crate::net::endpoint;
-use crate::net::reset::ResetKey;
-use crate::tls::authority::{Authority, PublicKey, new_key};
-use crate::tls::certificates::Identity;
-use crate::tls::clients;
-use crate::tls::clients::BrokerCertificate;
-use crate::tls::live::SignedCert;
-use crate::tls::peers::broker_subject;
-use crate::tls::seal;
-use crate::tls::seal::SealKey;
-use crate::tls::signer::SignError;
-use crate::tls::token::{Fingerprint, JoinToken};
-use crate::tls::trust::Trust;
 
 const CLUSTER_ID: &str = "c1";
 
@@ -266,7 +266,8 @@ async fn unreachable_address_and_another_cluster_give_different_errors() {
     assert_matches!(error, JoinError::Unreachable { .. }, "{error}");
 
     let dir = tempfile::tempdir().expect("a temporary folder");
-    let alone = crate::Broker::builder().data_dir(dir.path()).shards(1).start().await.expect("started");
+    let alone =
+        quire_broker::Broker::builder().data_dir(dir.path()).shards(1).start().await.expect("started");
     let at = HostPort { host: "127.0.0.1".to_owned(), port: alone.address().port() };
     let error = join_with_token(JoinOptions { at, ..cluster.fresh_options() }).await.expect_err("another");
     assert_matches!(error, JoinError::OtherCluster { .. }, "{error}");

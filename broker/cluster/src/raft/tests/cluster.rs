@@ -11,6 +11,7 @@ use quire_engine::controller::brokers::slowness::{Pace, TimesReport};
 use quire_engine::controller::image::BrokerState;
 use quire_engine::controller::{Image, RegisterBroker, Request};
 use quire_host::metadata_log::{Metadata, ProposeError};
+use quire_peers::coordinator::topic;
 use quire_protocol::{BrokerId, ErrorCode};
 use quire_storage::disk::Fault;
 use quire_test_support::HANG_TIMEOUT;
@@ -19,7 +20,6 @@ use tokio::time::Instant;
 use super::mesh::{
     Cluster, Host, Mesh, create_request, create_with_retries, registration, steady_timing, test_timing,
 };
-use crate::coordinator::topic;
 use crate::raft::{Heartbeat, HeartbeatOutcome, Member, RaftMetadata, Timing};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -188,7 +188,7 @@ fn unknown_tagged_fields_count_as_memory() {
 
 #[test]
 fn manual_lists_every_supported_api() {
-    let manual = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/kafka-clients.md"))
+    let manual = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/kafka-clients.md"))
         .expect("it is there");
     for Api { name, since, until, .. } in APIS {
         let entry =

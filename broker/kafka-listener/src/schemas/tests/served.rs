@@ -4,13 +4,13 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use quire_broker::Broker;
 use quire_engine::rng::SplitMix64;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::{APIS, Api, corrupt_bytes, random_message};
-use crate::Broker;
 
 /// ApiVersions follows each tested request. It ends a long poll, and gets a response even if that has none.
 const TRAILING_REQUEST: &[u8] = &[0, 0, 0, 10, 0, 18, 0, 0, 0, 0, 0, 2, 0, 0];

@@ -12,6 +12,13 @@ use std::time::Duration;
 
 use quire_engine::controller::{CreateTopic, RegisterBroker, Request};
 use quire_host::clock::SystemClock;
+use quire_node::config::HostPort;
+use quire_node::net::reset::ResetKey;
+use quire_node::tls::authority::{Authority, new_key};
+use quire_node::tls::certificates::Identity;
+use quire_node::tls::clients::BrokerCertificate;
+use quire_node::tls::peers::{RevokedSerials, broker_subject};
+use quire_node::tls::trust::Trust;
 use quire_protocol::batch::{BatchBuilder, BatchHeader, Compression, Record};
 use quire_protocol::frame::{Chain, FrameHeader};
 use quire_protocol::stream::Acks;
@@ -28,14 +35,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 use super::*;
-use crate::config::HostPort;
-use crate::net::reset::ResetKey;
 use crate::peers::{Peers, PeersOptions};
-use crate::tls::authority::{Authority, new_key};
-use crate::tls::certificates::Identity;
-use crate::tls::clients::BrokerCertificate;
-use crate::tls::peers::{RevokedSerials, broker_subject};
-use crate::tls::trust::Trust;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 

@@ -13,6 +13,7 @@ use quire_archive::inventory::Inventory;
 use quire_base::random::random;
 use quire_engine::restore_point::Leaderships;
 use quire_host::metadata_log::Metadata;
+use quire_peers::peers::{PeerError, failure};
 use quire_protocol::rpc::peer::{CheckpointRequest, CheckpointResponse, request, response};
 use quire_protocol::{BrokerId, CollectBTree, ErrorCode, command, limits, sentence};
 use quire_shard::error::{RequestError, Result};
@@ -21,7 +22,6 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::BACKOFF;
 use crate::archive::Archive;
-use crate::peers::{PeerError, failure};
 
 /// After this time, the response has a ticket.
 const WAIT_MAX: Duration = Duration::from_secs(1);
@@ -32,25 +32,25 @@ const PARTITIONS_AT_ONCE: usize = 16;
 
 /// A stored checkpoint, or a ticket and the reason for the wait. Between brokers, it is encoded like the client's response.
 #[derive(Clone, Message)]
-pub(crate) struct CheckpointState {
+pub struct CheckpointState {
     #[prost(bytes = "vec", tag = "1")]
-    pub(crate) ticket: Vec<u8>,
+    pub ticket: Vec<u8>,
     #[prost(string, tag = "2")]
-    pub(crate) delay: String,
+    pub delay: String,
     #[prost(int64, tag = "3")]
-    pub(crate) time_ms: i64,
+    pub time_ms: i64,
     #[prost(string, tag = "4")]
-    pub(crate) catalog: String,
+    pub catalog: String,
     #[prost(uint32, tag = "5")]
-    pub(crate) topics: u32,
+    pub topics: u32,
     #[prost(uint32, tag = "6")]
-    pub(crate) partitions: u32,
+    pub partitions: u32,
     #[prost(uint32, tag = "7")]
-    pub(crate) groups: u32,
+    pub groups: u32,
     #[prost(uint32, tag = "8")]
-    pub(crate) open_transactions: u32,
+    pub open_transactions: u32,
     #[prost(uint32, tag = "9")]
-    pub(crate) unarchived_topics: u32,
+    pub unarchived_topics: u32,
 }
 
 /// The checkpoints that were requested from this process, numbered from 1.
@@ -170,7 +170,7 @@ impl Checkpoints {
 
 impl Archive {
     /// Asks the active controller for a point, or with a ticket for the state of an earlier one.
-    pub(crate) async fn checkpoint(&self, mut ticket: Vec<u8>) -> Result<CheckpointState> {
+    pub async fn checkpoint(&self, mut ticket: Vec<u8>) -> Result<CheckpointState> {
         let (_, controller) = self.cluster.metadata.quorum().leader.ok_or_else(no_controller)?;
         ticket.truncate(TICKET_BYTES);
         let request = request::Body::Checkpoint(CheckpointRequest { ticket: ticket.into() });

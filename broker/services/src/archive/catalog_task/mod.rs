@@ -16,6 +16,10 @@ use quire_engine::restore_point::PointSchedule;
 use quire_host::catalog_writer::{CatalogError, CatalogWriter, check_ready, outdated_advice};
 use quire_host::clock::Clock;
 use quire_host::metadata_log::Metadata;
+use quire_node::findings::{Finding, Reporter, RoundedDuration};
+use quire_node::health_checks::Check;
+use quire_node::shutdown::Stopping;
+use quire_peers::peers::request_kind;
 use quire_protocol::backoff::ExponentialBackoff;
 use quire_protocol::cut::Cut;
 use quire_protocol::sync::lock;
@@ -24,12 +28,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::Archive;
 use super::presence::{CONFLICT, Ownership};
-use crate::findings::{Finding, Reporter, RoundedDuration};
-use crate::health_checks::Check;
-use crate::peers::request_kind;
 use crate::restore_point::{Purpose, Uploader};
-use crate::shutdown::Stopping;
-pub(crate) use checkpoint::CheckpointState;
+pub use checkpoint::CheckpointState;
 use checkpoint::Checkpoints;
 
 /// Longest time before a change reaches the catalog.
@@ -344,7 +344,7 @@ impl Uploader for Archive {
 
 impl Archive {
     /// Gives a point that is under way some time to upload the records that a trim is about to delete.
-    pub(crate) async fn wait_for_point(&self, time_max: Duration) {
+    pub async fn wait_for_point(&self, time_max: Duration) {
         self.restore_points.wait_for_upload(time_max.min(TRIM_HOLD_MAX)).await;
     }
 

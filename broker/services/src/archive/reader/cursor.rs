@@ -38,7 +38,7 @@ const HEAD_AGE_MAX: Duration = Duration::from_secs(60);
 
 /// Downloads the blocks at and after a consumer's position.
 #[derive(Default)]
-pub(crate) struct ArchiveCursor(Option<watch::Sender<Queue>>);
+pub struct ArchiveCursor(Option<watch::Sender<Queue>>);
 
 struct Queue {
     /// The first offset that the blocks serve.
@@ -52,7 +52,7 @@ struct Queue {
 
 impl ArchiveCursor {
     /// Returns the block for `from`, or `None` while it is being downloaded. `from` must be one of the log's offsets.
-    pub(crate) fn block_at(&mut self, log: &ArchivedLog, from: Offset) -> Result<Option<Arc<BlockFrames>>> {
+    pub fn block_at(&mut self, log: &ArchivedLog, from: Offset) -> Result<Option<Arc<BlockFrames>>> {
         let mut found = None;
         let mut window_bytes = 0;
         if let Some(queue) = &self.0 {
@@ -89,17 +89,17 @@ impl ArchiveCursor {
         queue.borrow().blocks.front().and_then(|held| held.download.result()).transpose()
     }
 
-    pub(crate) fn is_started(&self) -> bool {
+    pub fn is_started(&self) -> bool {
         self.0.is_some()
     }
 
     /// Whether the consumer was so slow that its blocks were released.
-    pub(crate) fn is_expired(&self) -> bool {
+    pub fn is_expired(&self) -> bool {
         self.0.as_ref().is_some_and(|queue| queue.borrow().is_closed)
     }
 
     /// Returns a future that completes when [`ArchiveCursor::block_at`] is worth calling again.
-    pub(crate) fn wait_for_block(&self) -> BoxFuture<'static, ()> {
+    pub fn wait_for_block(&self) -> BoxFuture<'static, ()> {
         let queue = self.0.as_ref().map(watch::Sender::subscribe);
         Box::pin(async move {
             if let Some(mut queue) = queue {

@@ -23,13 +23,13 @@ use super::{ArchiveReader, LISTED_BYTES, cached_manifest};
 
 /// The offsets of a partition that are only in the archive, for one client.
 #[derive(Clone)]
-pub(crate) struct ArchivedLog {
+pub struct ArchivedLog {
     pub(super) reader: Arc<ArchiveReader>,
     pub(super) account: Account,
     pub(super) seed: FrameSeed,
-    pub(crate) head: Arc<ArchiveHead>,
+    pub head: Arc<ArchiveHead>,
     /// The local log start.
-    pub(crate) end: Offset,
+    pub end: Offset,
 }
 
 /// An entry of a manifest, with the transactions in it that a restore aborted.
@@ -54,7 +54,7 @@ struct SharedRequest {
 }
 
 /// A block that stays in the cache while this value exists.
-pub(crate) struct HeldBlock {
+pub struct HeldBlock {
     pub(super) download: Arc<Download<BlockFrames>>,
     pub(super) bytes: usize,
     _memory: Arc<Reservation>,
@@ -62,7 +62,7 @@ pub(crate) struct HeldBlock {
 
 impl ArchivedLog {
     /// Returns `None` if the local log has all of the partition's offsets.
-    pub(crate) fn new(
+    pub fn new(
         reader: &Arc<ArchiveReader>,
         account: &Account,
         partition: &PartitionHandle,
@@ -79,7 +79,7 @@ impl ArchivedLog {
         })
     }
 
-    pub(crate) async fn manifest(&self) -> Result<Arc<Manifest>> {
+    pub async fn manifest(&self) -> Result<Arc<Manifest>> {
         let Some(stored) = self.head.manifest.clone() else { return Ok(Arc::default()) };
         let reader = self.reader.clone();
         let key = (stored.name.clone(), 0);
@@ -91,7 +91,7 @@ impl ArchivedLog {
     }
 
     /// Downloads the first block that ends after `from` and may have a record stamped `time` or later. Any block matches `None`.
-    pub(crate) async fn find_block(
+    pub async fn find_block(
         &self,
         mut from: Offset,
         time: Option<Timestamp>,

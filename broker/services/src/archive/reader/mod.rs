@@ -33,8 +33,8 @@ use tokio::sync::{Semaphore, SetOnce};
 use tokio::time::{Instant, timeout};
 
 use self::cache::{Cache, Download, Key, RETRY_DELAY};
-pub(crate) use self::cursor::ArchiveCursor;
-pub(crate) use self::log::ArchivedLog;
+pub use self::cursor::ArchiveCursor;
+pub use self::log::ArchivedLog;
 use self::pacer::Pacer;
 
 /// Concurrent downloads, broker-wide.
@@ -48,7 +48,7 @@ const DAMAGE_REPORT_TIME: Duration = Duration::from_secs(600);
 const LISTED_BYTES: usize = 288;
 
 /// A broker's caches and threads for reads from the bucket.
-pub(crate) struct ArchiveReader {
+pub struct ArchiveReader {
     bucket: Option<Arc<dyn Bucket>>,
     cache_bytes: usize,
     manifests: Arc<Cache<Manifest>>,
@@ -58,7 +58,7 @@ pub(crate) struct ArchiveReader {
     budget: Arc<Budget>,
     /// The number of cursors that share the memory for read-ahead.
     cursors: AtomicUsize,
-    pub(crate) pacer: Pacer,
+    pub pacer: Pacer,
     requests: Semaphore,
     /// With no threads, downloads use the caller's runtime.
     threads: usize,
@@ -75,11 +75,7 @@ pub(crate) struct ArchiveReader {
 struct LastTime(Mutex<Option<Instant>>);
 
 impl ArchiveReader {
-    pub(crate) fn new(
-        bucket: Option<Arc<dyn Bucket>>,
-        cache_bytes: usize,
-        threads: usize,
-    ) -> Arc<ArchiveReader> {
+    pub fn new(bucket: Option<Arc<dyn Bucket>>, cache_bytes: usize, threads: usize) -> Arc<ArchiveReader> {
         // The caches leave a quarter to the connections' buffers, and to freed blocks that the allocator keeps.
         let block_bytes = cache_bytes / 8 * 5;
         Arc::new(ArchiveReader {
@@ -108,7 +104,7 @@ impl ArchiveReader {
     }
 
     /// Opens a connection's account for the blocks that it holds.
-    pub(crate) fn open_account(&self, user: &str) -> Account {
+    pub fn open_account(&self, user: &str) -> Account {
         self.budget.open_account(user)
     }
 
@@ -129,7 +125,7 @@ impl ArchiveReader {
     }
 
     /// Returns the size of the caches and the part that is in use (bytes), if the broker has a bucket.
-    pub(crate) fn memory_bytes(&self) -> Option<(usize, usize)> {
+    pub fn memory_bytes(&self) -> Option<(usize, usize)> {
         let used = self.manifests.bytes() + self.pages.bytes() + self.footers.bytes() + self.blocks.bytes();
         self.bucket.is_some().then_some((self.cache_bytes, used))
     }

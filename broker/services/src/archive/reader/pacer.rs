@@ -22,7 +22,7 @@ const RATE_MAX: u64 = 4 << 30;
 const GROWTH_DIVISOR: u64 = 144;
 
 /// The rate that a broker's cursors share.
-pub(crate) struct Pacer {
+pub struct Pacer {
     rate: AtomicU64,
     has_produced: AtomicBool,
     used: Notify,
@@ -40,7 +40,7 @@ impl Pacer {
         }
     }
 
-    pub(crate) fn on_produce(&self) {
+    pub fn on_produce(&self) {
         // The load keeps the cache line shared between threads.
         if !self.has_produced.load(Relaxed) {
             self.has_produced.store(true, Relaxed);
@@ -48,7 +48,7 @@ impl Pacer {
     }
 
     /// Adjusts the rate, forever. The timer runs only during replays.
-    pub(crate) async fn run(&self) {
+    pub async fn run(&self) {
         loop {
             self.used.notified().await;
             self.has_produced.store(false, Relaxed);

@@ -20,6 +20,7 @@ use quire_archive::select::{select_cluster, select_point};
 use quire_archive::{catalog, clusters, names};
 use quire_base::threads;
 use quire_host::metadata_log::Metadata;
+use quire_node::shutdown::Stopping;
 use quire_protocol::advice::Sentence;
 use quire_protocol::{CollectBTree, ErrorCode, Timestamp, TopicId, command, is_internal_topic, limits};
 use quire_shard::error::{RequestError, Result};
@@ -27,7 +28,6 @@ use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, timeout};
 
 use super::Archive;
-use crate::shutdown::Stopping;
 use job::RestoreJob;
 pub(super) use offsets::serve;
 
@@ -47,35 +47,35 @@ pub(super) struct Restores {
 }
 
 #[derive(Clone, PartialEq, Eq)]
-pub(crate) struct RestoreOptions {
-    pub(crate) cluster: Option<String>,
-    pub(crate) replicas: Option<u32>,
-    pub(crate) at: Option<Timestamp>,
-    pub(crate) topic: Option<String>,
-    pub(crate) new_name: Option<String>,
-    pub(crate) skips_damage: bool,
+pub struct RestoreOptions {
+    pub cluster: Option<String>,
+    pub replicas: Option<u32>,
+    pub at: Option<Timestamp>,
+    pub topic: Option<String>,
+    pub new_name: Option<String>,
+    pub skips_damage: bool,
 }
 
-pub(crate) enum RestoreProgress {
+pub enum RestoreProgress {
     WaitingFor(String),
     Done(RestoreReport),
 }
 
 /// The totals include the topics of an earlier attempt.
 #[derive(Clone, Default)]
-pub(crate) struct RestoreReport {
-    pub(crate) cluster_id: String,
-    pub(crate) moment: Option<Timestamp>,
-    pub(crate) topics: u64,
-    pub(crate) partitions: u64,
-    pub(crate) bytes: u64,
-    pub(crate) groups: u64,
-    pub(crate) aborted_transactions: u64,
-    pub(crate) warnings: Vec<Sentence>,
+pub struct RestoreReport {
+    pub cluster_id: String,
+    pub moment: Option<Timestamp>,
+    pub topics: u64,
+    pub partitions: u64,
+    pub bytes: u64,
+    pub groups: u64,
+    pub aborted_transactions: u64,
+    pub warnings: Vec<Sentence>,
     /// Whether a warning reports lost, skipped or repeated records.
-    pub(crate) has_losses: bool,
+    pub has_losses: bool,
     /// One for each topic that is not restored.
-    pub(crate) errors: Vec<Sentence>,
+    pub errors: Vec<Sentence>,
 }
 
 #[derive(Clone)]
@@ -92,7 +92,7 @@ impl Restores {
 
 impl Archive {
     /// Checks the request, and starts the restore. It goes on if the client disconnects.
-    pub(crate) async fn start_restore(self: &Arc<Self>, options: RestoreOptions) -> Result<()> {
+    pub async fn start_restore(self: &Arc<Self>, options: RestoreOptions) -> Result<()> {
         let mut current = self.restores.current.lock().await;
         if current.as_ref().is_some_and(|(_, state)| matches!(*state.borrow(), JobState::Running(_))) {
             return Err(not_possible("another restore is running; repeat its command to wait for it"));
@@ -137,7 +137,7 @@ impl Archive {
     }
 
     /// Waits a moment for the restore with these options; `None` if there is none. A result is returned once.
-    pub(crate) async fn poll_restore(&self, options: &RestoreOptions) -> Result<Option<RestoreProgress>> {
+    pub async fn poll_restore(&self, options: &RestoreOptions) -> Result<Option<RestoreProgress>> {
         let mut current = self.restores.current.lock().await;
         let Some((_, receiver)) = current.as_mut().filter(|(running, _)| running == options) else {
             return Ok(None);

@@ -5,14 +5,14 @@ use std::sync::Arc;
 
 use prost::Message;
 use quire_engine::group::{Request, Response};
+use quire_peers::coordinator::topic::ensure_offsets_topic;
+use quire_peers::peers::{PeerError, failure, request_kind};
 use quire_protocol::cut::{Cut, CutOffset, GroupCut};
 use quire_protocol::rpc::peer::{RestoreOffsetsRequest, RestoreOffsetsResponse, request, response};
 use quire_protocol::{CollectBTree, ErrorCode, PartitionIndex, TopicId, TopicPartition, limits};
 use quire_shard::error::{RequestError, Result};
 
 use crate::archive::Archive;
-use crate::coordinator::topic::ensure_offsets_topic;
-use crate::peers::{PeerError, failure, request_kind};
 
 /// With the longest metadata strings, a request fills about half of a coordinator's append.
 const OFFSETS_PER_REQUEST: usize = limits::GROUP_APPEND_BYTES / limits::COMMIT_METADATA_BYTES_MAX / 2;

@@ -17,6 +17,7 @@ use quire_engine::controller::Request;
 use quire_engine::controller::archive::HeadProposal;
 use quire_host::clock::Clock;
 use quire_host::metadata_log::Metadata;
+use quire_node::shutdown::Stopping;
 use quire_protocol::archive_job::{ArchiveJob, JobReport};
 use quire_protocol::sync::lock;
 use quire_protocol::{Offset, TopicPartition, limits};
@@ -25,7 +26,6 @@ use tokio::task::JoinSet;
 use tokio::time::MissedTickBehavior;
 
 use super::{Archive, lost_markers};
-use crate::shutdown::Stopping;
 use partition::LedPartition;
 
 const TICK: Duration = Duration::from_millis(200);

@@ -38,7 +38,7 @@ pub(super) async fn run(archive: &Archive) {
 impl Archive {
     /// Returns the other clusters whose folders have objects of these topics; `None` if the bucket cannot be read. A restore keeps a
     /// topic's id, and a cluster deletes only in its own folder.
-    pub(crate) async fn find_foreign_folders(&self, topics: &[TopicId]) -> Option<Vec<String>> {
+    pub async fn find_foreign_folders(&self, topics: &[TopicId]) -> Option<Vec<String>> {
         let mut found = Vec::new();
         if self.cluster.metadata.image().archive().is_none() {
             return Some(found);
@@ -57,7 +57,7 @@ impl Archive {
     }
 
     /// Returns the deleted topics of this name whose objects stay for the restore points. Only the catalog still has their names.
-    pub(crate) async fn find_retained_topics(&self, name: &str) -> Result<Vec<TopicId>, RequestError> {
+    pub async fn find_retained_topics(&self, name: &str) -> Result<Vec<TopicId>, RequestError> {
         let image = self.cluster.metadata.image();
         let retained =
             image.archive_removals().filter(|id| image.keeps_for_restore_points(*id)).collect_set();

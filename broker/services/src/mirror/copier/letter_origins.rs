@@ -9,12 +9,12 @@ use quire_engine::controller::image::Topic;
 use quire_engine::controller::{AlterTopic, Request};
 use quire_engine::mirror::SourceAnswer;
 use quire_host::metadata_log::Metadata;
+use quire_node::mirror_source::SourceError;
 use quire_protocol::dead_letter::{ORIGINS_SETTING, TOPIC_PREFIX};
 use quire_protocol::topic_config::values::items;
 use quire_protocol::{CollectBTree, TopicPartition};
 
 use super::round::{RoundResult, source_error};
-use crate::mirror::source::SourceError;
 
 /// Lists the origins of a round's letters in this broker's metadata. If that fails for a topic, its answers become failures, and its
 /// partitions fetch the letters again. `partitions` are in the order of the answers.

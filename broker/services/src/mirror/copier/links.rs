@@ -7,13 +7,13 @@ use futures_util::FutureExt;
 use quire_engine::Time;
 use quire_engine::mirror::{CopyStep, SourceAnswer};
 use quire_host::clock::{Clock, Now};
+use quire_node::mirror_source::{Connection, FetchLimits, SourceMetadata};
 use quire_protocol::{CollectBTree, Timestamp, TopicPartition};
 use quire_shard::Permit;
 
 use super::partition::{LedPartition, RunningStep};
 use super::round::{LONG_FETCH_WAIT, Round, RoundResult, SourceBroker};
 use super::{Copier, Event, TICK, letter_origins};
-use crate::mirror::source::{Connection, FetchLimits, SourceMetadata};
 
 /// The records of one fetch, and of the fetches from all brokers of a source together (bytes).
 const FETCH_BYTES_MAX: usize = 8 << 20;

@@ -22,6 +22,9 @@ use quire_engine::mirror::{CopyStep, CopyWrite, SourceLog};
 use quire_engine::token_bucket::TokenBucket;
 use quire_host::clock::{Clock, Now};
 use quire_host::metadata_log::Metadata;
+use quire_node::mirror_source::settings::describe_source_log;
+use quire_node::mirror_source::{Source, SourceError, SourceMetadata};
+use quire_node::shutdown::Stopping;
 use quire_protocol::batch::BatchHeader;
 use quire_protocol::sync::lock;
 use quire_protocol::{CollectBTree, ErrorCode, Offset, TopicPartition, limits};
@@ -31,9 +34,6 @@ use tokio::task::{JoinError, JoinSet};
 use tokio::time::MissedTickBehavior;
 
 use super::Mirrors;
-use super::settings::describe_source_log;
-use super::source::{Source, SourceError, SourceMetadata};
-use crate::shutdown::Stopping;
 use links::{FinishedRound, Link, LinkId};
 use partition::{LedPartition, LocalPartition, RunningStep};
 

@@ -9,11 +9,11 @@ use quire_engine::mirror::{
     CopyContext, CopyStep, PartitionCopy, PromotedLog, SourceIdentity, find_mismatch, next_promotion_step,
 };
 use quire_host::clock::Now;
+use quire_node::mirror_source::{ResponseError, SourceMetadata, SourcePartition};
 use quire_protocol::{LeaderEpoch, Offset};
 use quire_shard::PartitionHandle;
 
 use super::round::{LONG_FETCH_WAIT, SourceBroker, source_error};
-use crate::mirror::source::{ResponseError, SourceMetadata, SourcePartition};
 
 pub(super) struct LedPartition {
     pub(super) local: LocalPartition,

@@ -3,12 +3,11 @@
 use std::time::Duration;
 
 use quire_engine::mirror::{SourceAnswer, SourceBatches, SourceBounds, SourceQuery};
-use quire_protocol::Offset;
-
-use crate::config::HostPort;
-use crate::mirror::source::{
+use quire_node::config::HostPort;
+use quire_node::mirror_source::{
     Connection, FetchLimits, OffsetSpec, ResponseError, Source, SourceError, SourcePartition, explain,
 };
+use quire_protocol::Offset;
 
 /// The wait of a stalled partition's fetches. It is long, because tiered storage can abandon a read when the wait ends.
 pub(super) const LONG_FETCH_WAIT: Duration = Duration::from_secs(5);

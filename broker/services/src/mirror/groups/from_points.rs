@@ -9,6 +9,9 @@ use quire_engine::group::Groups;
 use quire_engine::group::request::SourceOffset;
 use quire_host::clock::Clock;
 use quire_host::metadata_log::Metadata;
+use quire_node::mirror_source::Source;
+use quire_peers::coordinator::topic::{ensure_offsets_topic, partition_of};
+use quire_peers::peers::PeerError;
 use quire_protocol::cut::Cut;
 use quire_protocol::rpc::peer::{PointOffsetsRequest, PointOffsetsResponse, request, response};
 use quire_protocol::{
@@ -18,9 +21,6 @@ use quire_protocol::{
 use super::changes::{OffsetsByGroup, changed_offsets};
 use super::snapshot::{Purpose, Snapshot};
 use super::{GroupCopier, LastRound};
-use crate::coordinator::topic::{ensure_offsets_topic, partition_of};
-use crate::mirror::source::Source;
-use crate::peers::PeerError;
 
 /// Why the groups did not get the released offsets. The next round tries again.
 #[derive(Debug, thiserror::Error)]

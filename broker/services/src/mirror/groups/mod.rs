@@ -22,15 +22,15 @@ use quire_engine::controller::image::mirrors::MirrorState;
 use quire_engine::group::request::{CopyOffsets, NotCopied};
 use quire_engine::group::{Groups, Request, Response};
 use quire_host::metadata_log::Metadata;
+use quire_node::mirror_source::{OffsetSpec, Source};
+use quire_node::shutdown::Stopping;
+use quire_peers::coordinator::Coordinators;
 use quire_protocol::sync::lock;
 use quire_protocol::{CollectBTree, ErrorCode, Offset, TopicId, TopicPartition};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::Mirrors;
 use super::admin::copying_by_source;
-use super::source::{OffsetSpec, Source};
-use crate::coordinator::Coordinators;
-use crate::shutdown::Stopping;
 use changes::{OffsetsByGroup, changed_offsets};
 use snapshot::{Purpose, Snapshot};
 
@@ -47,7 +47,7 @@ const WARNINGS_MAX: usize = 20;
 type SourceEnds = BTreeMap<TopicPartition, Option<Offset>>;
 
 /// The handle of the tasks that copy group offsets.
-pub(crate) struct GroupCopier {
+pub struct GroupCopier {
     pub(super) mirrors: Arc<Mirrors>,
     coordinators: Coordinators,
     /// By source, while it has mirrors.
@@ -58,11 +58,11 @@ pub(crate) struct GroupCopier {
 
 /// The state of one source's offsets on this broker.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct GroupCopyStatus {
+pub struct GroupCopyStatus {
     /// The time since the last complete round read them.
-    pub(crate) age: Option<Duration>,
-    pub(crate) error: Option<String>,
-    pub(crate) warnings: Vec<String>,
+    pub age: Option<Duration>,
+    pub error: Option<String>,
+    pub warnings: Vec<String>,
 }
 
 /// Each kind has its own loop, so that a lost source does not hold up the offsets of the restore points.
@@ -83,11 +83,7 @@ struct LastRound {
 }
 
 impl GroupCopier {
-    pub(crate) fn start(
-        mirrors: Arc<Mirrors>,
-        coordinators: Coordinators,
-        stopping: &Stopping,
-    ) -> Arc<GroupCopier> {
+    pub fn start(mirrors: Arc<Mirrors>, coordinators: Coordinators, stopping: &Stopping) -> Arc<GroupCopier> {
         let copier = Arc::new(GroupCopier {
             mirrors,
             coordinators,
@@ -120,7 +116,7 @@ impl GroupCopier {
         copier
     }
 
-    pub(crate) fn status(&self, source: &str) -> GroupCopyStatus {
+    pub fn status(&self, source: &str) -> GroupCopyStatus {
         let rounds = lock(&self.rounds);
         let rounds = || rounds.iter().filter(|((name, _), _)| name == source);
         let of_offsets = rounds().filter(|((_, kind), _)| *kind != RoundKind::ShareSettings);

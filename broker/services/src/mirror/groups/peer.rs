@@ -10,6 +10,8 @@ use quire_engine::controller::Image;
 use quire_engine::controller::image::mirrors::MirrorState;
 use quire_host::clock::Clock;
 use quire_host::metadata_log::Metadata;
+use quire_peers::coordinator::topic::ensure_offsets_topic;
+use quire_peers::peers::{failure, request_kind};
 use quire_protocol::rpc::peer::{
     CopyEnd, CopyEndsRequest, CopyEndsResponse, CopyGroupsRequest, CopyGroupsResponse, LogPosition, request,
     response,
@@ -22,9 +24,7 @@ use tokio::time::timeout;
 
 use super::snapshot::{Purpose, Snapshot, keeps_history};
 use super::{GroupCopier, shortened};
-use crate::coordinator::topic::ensure_offsets_topic;
 use crate::mirror::admin::missing_section;
-use crate::peers::{failure, request_kind};
 
 const PARTITIONS_PER_REQUEST: usize = 4096;
 const ROUND_TIME_MAX: Duration = Duration::from_secs(15);

@@ -3,13 +3,13 @@
 //! A restore point cannot show that: it also lacks the groups that the source hides. So this loop asks the source's coordinators.
 
 use quire_engine::group::Groups;
+use quire_node::mirror_source::Source;
 use quire_protocol::{CollectBTree, Offset};
 use tokio::time::sleep;
 
 use super::changes::{OffsetsByGroup, changed_offsets};
 use super::snapshot::Purpose;
 use super::{GroupCopier, ROUND_INTERVAL, has_point};
-use crate::mirror::source::Source;
 
 impl GroupCopier {
     /// The ordinary rounds do the same for topics without a restore point, and report a source that does not respond.

@@ -9,11 +9,11 @@ use quire_engine::controller::mirrors::MirrorRequest;
 use quire_engine::group::Groups;
 use quire_engine::group_config::keys;
 use quire_host::metadata_log::{Metadata, ProposeError};
+use quire_node::mirror_source::{GroupNotes, Source, explain};
 use quire_protocol::CollectBTree;
 
 use super::GroupCopier;
 use super::snapshot::Snapshot;
-use crate::mirror::source::{GroupNotes, Source, explain};
 
 impl GroupCopier {
     /// Returns warnings about the settings that no later round will copy either.

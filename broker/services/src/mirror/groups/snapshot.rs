@@ -10,6 +10,10 @@ use quire_engine::group::Groups;
 use quire_engine::group::request::SourceOffset;
 use quire_engine::mirror::{SourceIdentity, find_mismatch};
 use quire_host::metadata_log::Metadata;
+use quire_node::mirror_source::{
+    GroupOffset, ResponseError, Source, SourceError, SourceGroup, SourceMetadata, explain,
+};
+use quire_peers::coordinator::topic::{ensure_offsets_topic, partition_of};
 use quire_protocol::{
     CollectBTree, LeaderEpoch, OFFSETS_TOPIC, PartitionIndex, TopicId, TopicPartition, group_name,
 };
@@ -17,10 +21,6 @@ use tokio::time::Instant;
 
 use super::changes::OffsetsByGroup;
 use super::{GroupCopier, LastRound};
-use crate::coordinator::topic::{ensure_offsets_topic, partition_of};
-use crate::mirror::source::{
-    GroupOffset, ResponseError, Source, SourceError, SourceGroup, SourceMetadata, explain,
-};
 
 /// Up to this product of groups and partitions, a promotion names each partition. Only then does Kafka report a group's first commit
 /// while its transaction is open.

@@ -1,6 +1,6 @@
 //! Plans the changes of groups' settings.
 
-use quire_broker::checks;
+use quire_engine::group_config::check_timing;
 
 use super::{GroupState, Planner, Prune};
 use crate::apply::change::{Action, Change, FieldChange, Request};
@@ -23,7 +23,7 @@ impl Planner<'_> {
             after.retain(|key, _| key.starts_with("errors.deadletterqueue."));
         }
         after.extend(wanted.config.clone());
-        if let Err(why) = checks::check_group_timing(&after) {
+        if let Err(why) = check_timing(&after) {
             return self.plan.problems.push(Problem { at: wanted.at, what: format!("group {name}: {why}") });
         }
         let keys = after.keys().chain(before.keys().filter(|key| !after.contains_key(*key)));

@@ -6,7 +6,6 @@ mod users;
 use std::collections::{BTreeMap, BTreeSet};
 
 use clap::Args;
-use quire_broker::mirror_source::{ResponseError, Source, SourceAcl, is_subject};
 use quire_client::Client;
 use quire_client::access::AccessChanges;
 use quire_client::acl::{AclBinding, Operation, ResourceType};
@@ -18,6 +17,8 @@ use quire_command::failure::{Exit, Failure};
 use quire_command::flags::JsonArg;
 use quire_command::output::{self, one_line};
 use quire_command::{access_preview, advice};
+use quire_node::mirror_source::{ResponseError, Source, SourceAcl};
+use quire_node::tls::subjects::is_subject;
 use quire_protocol::{CollectBTree, is_internal_topic};
 use serde_json::json;
 

@@ -2,10 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quire_broker::checks::{Acl, check_acl_binding, check_outside_principal, check_user_name};
-use quire_broker::mirror_source::{MappingRules, SourceAcl, common_name_of, is_subject};
 use quire_client::acl::{AclBinding, Operation, PatternType, PermissionType, ResourceType};
 use quire_command::advice;
+use quire_engine::controller::image::acls::Acl;
+use quire_engine::controller::{check_acl_binding, check_outside_principal, check_user_name};
+use quire_node::mirror_source::SourceAcl;
+use quire_node::tls::mapping_rules::MappingRules;
+use quire_node::tls::subjects::{common_name_of, is_subject};
 use quire_protocol::command;
 
 const ANONYMOUS: &str = "anonymous";

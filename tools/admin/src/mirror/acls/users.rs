@@ -3,13 +3,14 @@
 
 use std::collections::BTreeSet;
 
-use quire_broker::checks::check_user_name;
-use quire_broker::mirror_source::{MappingRules, Source};
 use quire_client::Client;
 use quire_client::access::{AccessChanges, UserAction};
 use quire_command::advice;
 use quire_command::failure::Failure;
 use quire_command::output::{self, one_line};
+use quire_engine::controller::check_user_name;
+use quire_node::mirror_source::Source;
+use quire_node::tls::mapping_rules::MappingRules;
 use quire_protocol::CollectBTree;
 
 use super::plan::{PlannedAcl, local_name};

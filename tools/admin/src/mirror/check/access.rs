@@ -3,11 +3,12 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use quire_broker::checks::Acl;
-use quire_broker::mirror_source::{MappingRules, ResponseError, Source, SourceError, SourceMetadata};
 use quire_client::acl::{AclBinding, Operation, ResourceType};
 use quire_command::advice;
 use quire_command::cluster::users::{describe_binding, principal_of};
+use quire_engine::controller::image::acls::Acl;
+use quire_node::mirror_source::{ResponseError, Source, SourceError, SourceMetadata};
+use quire_node::tls::mapping_rules::MappingRules;
 use quire_protocol::command;
 use quire_protocol::{CollectBTree, group_name};
 

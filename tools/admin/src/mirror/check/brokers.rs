@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
-use quire_broker::config::HostPort;
-use quire_broker::mirror_source::{
+use quire_node::config::HostPort;
+use quire_node::mirror_source::{
     Connection, FetchLimits, OffsetSpec, ResponseError, Source, SourceError, SourceMetadata, SourcePartition,
 };
 use quire_protocol::CollectBTree;

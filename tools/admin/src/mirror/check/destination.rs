@@ -2,13 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quire_broker::mirror_source::{Source, SourceMetadata};
 use quire_client::Client;
 use quire_client::mirror::{MirrorState, TopicSelection};
 use quire_command::advice;
 use quire_command::choice::ClusterChoice;
 use quire_command::connect;
 use quire_command::failure::Failure;
+use quire_node::mirror_source::{Source, SourceMetadata};
 use quire_protocol::CollectBTree;
 
 use super::findings::{Findings, Level, Subject};

@@ -7,12 +7,12 @@ mod findings;
 mod topics;
 
 use clap::Args;
-use quire_broker::mirror_source::MappingRules;
-use quire_broker::mirror_source::{Source, SourceError};
 use quire_command::choice::ClusterChoice;
 use quire_command::failure::{Exit, Failure};
 use quire_command::flags::JsonArg;
 use quire_command::output::{self, Palette, counted};
+use quire_node::mirror_source::{Source, SourceError};
+use quire_node::tls::mapping_rules::MappingRules;
 use quire_protocol::command;
 use serde_json::json;
 
@@ -90,7 +90,7 @@ async fn check(
     let mut users = access::check_permissions(source, rules, findings).await;
     destination::check_destination(choice, source, &metadata, &defaults, &mut users, findings).await;
     for user in &users {
-        let message = match quire_broker::checks::check_user_name(user) {
+        let message = match quire_engine::controller::check_user_name(user) {
             Ok(()) => {
                 format!(
                     "passwords and certificates do not carry over: create these users with {}",

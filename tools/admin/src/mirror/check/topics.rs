@@ -2,11 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use quire_broker::checks::check_topic_name;
-use quire_broker::mirror_source::{
-    PROBE_NAME, ResponseError, Source, SourceMetadata, SourceTopic, copy_settings, explain,
-};
 use quire_command::advice;
+use quire_engine::controller::check_topic_name;
+use quire_node::mirror_source::settings::copy_settings;
+use quire_node::mirror_source::{PROBE_NAME, ResponseError, Source, SourceMetadata, SourceTopic, explain};
 use quire_protocol::topic_config::{TIMESTAMP_DIFFERENCE_MAX, TIMESTAMP_LIMITS};
 use quire_protocol::{frame, is_internal_topic, limits};
 

@@ -4,10 +4,10 @@ use std::cmp::Ordering;
 use std::collections::HashMap;
 use std::time::Instant;
 
-use quire_broker::mirror_source::{ResponseError, Source, explain};
 use quire_client::Client;
 use quire_client::mirror::{MirrorState, MirroredTopic};
 use quire_command::output::counted;
+use quire_node::mirror_source::{ResponseError, Source, explain};
 
 use super::logs::{RETRY_DELAY, RETRY_TIMEOUT};
 use super::report::{GroupOffsetReport, OffsetState, TopicReport};

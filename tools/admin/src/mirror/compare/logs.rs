@@ -5,13 +5,13 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quire_broker::config::HostPort;
-use quire_broker::mirror_source::{
-    Connection, FetchLimits, Fetched, OffsetSpec, ResponseError, Source, SourceMetadata, SourcePartition,
-    explain,
-};
 use quire_client::{
     Client, ConsumeError, ConsumedRecord, Consumer, IsolationLevel, Offset, PartitionIndex, Position,
+};
+use quire_node::config::HostPort;
+use quire_node::mirror_source::{
+    Connection, FetchLimits, Fetched, OffsetSpec, ResponseError, Source, SourceMetadata, SourcePartition,
+    explain,
 };
 use quire_protocol::batch::RecordView;
 

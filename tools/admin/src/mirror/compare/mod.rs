@@ -19,7 +19,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use clap::Args;
-use quire_broker::mirror_source::{ResponseError, Source, SourceMetadata, copy_settings, explain};
 use quire_client::mirror::{MirroredPartition, MirroredTopic, TopicSelection};
 use quire_client::{Client, Offset};
 use quire_command::choice::ClusterChoice;
@@ -27,6 +26,8 @@ use quire_command::connect;
 use quire_command::failure::{Exit, Failure};
 use quire_command::flags::JsonArg;
 use quire_command::output::{self, Palette};
+use quire_node::mirror_source::settings::copy_settings;
+use quire_node::mirror_source::{ResponseError, Source, SourceMetadata, explain};
 use quire_protocol::topic_config::{TIMESTAMP_LIMITS, find_noted};
 use tokio::task::JoinSet;
 

@@ -8,15 +8,15 @@ use quire_engine::coordination::Coordinator;
 use quire_engine::group::coordinator::GroupMachine;
 use quire_host::clock::SystemClock;
 use quire_host::metadata_log::{Metadata, ProposeError, Quorum};
+use quire_peers::coordinator::groups::GroupContext;
+use quire_peers::coordinator::queue::{Message, Queue};
+use quire_peers::coordinator::run::Runner;
 use quire_protocol::{PartitionIndex, TopicPartition};
 use quire_storage::disk::SimDisk;
 use quire_test_support::wait_until;
 use tokio::sync::{oneshot, watch};
 
-use super::groups::GroupContext;
-use super::queue::{Message, Queue};
-use super::run::Runner;
-use crate::running::shard_tests::Broker;
+use super::shard_tests::Broker;
 
 /// Publishes `next` right after a read of the image, as another thread can.
 #[derive(Debug)]

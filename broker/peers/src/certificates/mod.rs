@@ -1,4 +1,7 @@
-//! A running broker's certificates: those that it presents, trusts, and signs for others.
+//! A running broker's certificates: those that it presents, and those that it signs for others.
+
+pub mod renewing;
+pub mod requests;
 
 use std::sync::Arc;
 
@@ -8,61 +11,39 @@ use quire_engine::controller::Request;
 use quire_engine::controller::image::logins::LoginRequest;
 use quire_host::clock::SystemClock;
 use quire_host::metadata_log::Metadata;
+use quire_node::tls::authority::{PublicKey, Subject};
+use quire_node::tls::expiry::{CertificateRole, Expiries, Expiry};
+use quire_node::tls::live::Tls;
+use quire_node::tls::member::BrokerCredentials;
+use quire_node::tls::parsed::CertificateInfo;
+use quire_node::tls::renewal::Step;
+use quire_node::tls::signer::{Authorities, SignError, Signer};
 use quire_protocol::{ErrorCode, command};
 use quire_shard::error::RequestError;
 
-use super::authority::{PublicKey, Subject};
-use super::clients::BrokerCertificate;
-use super::expiry::{CertificateRole, Expiries, Expiry};
-use super::issuers::TlsError;
-use super::member::BrokerCredentials;
-use super::parsed::CertificateInfo;
-use super::peers::RevokedSerials;
-use super::renewal::Step;
-use super::signer::{Authorities, SignError, Signer};
-use super::trust::Trust;
-
-/// The TLS state that all of a broker's handshakes share. Each part can be replaced while the broker runs.
-#[derive(Debug, Clone)]
-pub(crate) struct Tls {
-    pub(crate) certificate: Arc<BrokerCertificate>,
-    pub(crate) trust: Arc<Trust>,
-    pub(crate) revoked: Arc<RevokedSerials>,
-}
-
 /// Holds the broker's certificates, and signs new ones with the cluster's certificate authorities.
-pub(crate) struct Certificates {
-    pub(crate) tls: Tls,
+pub struct Certificates {
+    pub tls: Tls,
     /// The broker's current keys and certificates.
-    pub(crate) member: ArcSwap<BrokerCredentials>,
-    pub(crate) signer: Arc<Signer>,
-    pub(crate) metadata: Arc<dyn Metadata>,
-    pub(crate) clock: SystemClock,
+    pub member: ArcSwap<BrokerCredentials>,
+    pub signer: Arc<Signer>,
+    pub metadata: Arc<dyn Metadata>,
+    pub clock: SystemClock,
 }
 
-pub(crate) struct SignedCert {
-    pub(crate) certificate_pem: String,
-    pub(crate) certificate: CertificateInfo,
+pub struct SignedCert {
+    pub certificate_pem: String,
+    pub certificate: CertificateInfo,
     /// The certificate authorities that the client must trust, as PEM.
-    pub(crate) authority_pem: String,
-}
-
-impl Tls {
-    pub(crate) fn new(member: &BrokerCredentials) -> Result<Tls, TlsError> {
-        Ok(Tls {
-            certificate: Arc::new(BrokerCertificate::new(&member.broker, &member.authority_pem)?),
-            trust: Arc::new(Trust::new(&member.authority_pem)?),
-            revoked: Arc::default(),
-        })
-    }
+    pub authority_pem: String,
 }
 
 impl Certificates {
-    pub(crate) fn authorities(&self) -> Result<Authorities, SignError> {
+    pub fn authorities(&self) -> Result<Authorities, SignError> {
         Authorities::of(&self.metadata.image())
     }
 
-    pub(crate) fn expiries(&self) -> Expiries {
+    pub fn expiries(&self) -> Expiries {
         let member = self.member.load();
         let mut expiries = self.tls.trust.external.load().expiries.clone();
         for (role, pem) in [
@@ -76,15 +57,11 @@ impl Certificates {
     }
 
     /// Returns the roots for clients: the cluster's authorities, and the issuers of an external certificate.
-    pub(crate) fn client_roots_pem(&self, authority_pem: &str) -> String {
+    pub fn client_roots_pem(&self, authority_pem: &str) -> String {
         [authority_pem, &self.tls.trust.external.load().issuers_pem].concat()
     }
 
-    pub(crate) async fn sign_client(
-        &self,
-        subject: Subject,
-        key: PublicKey,
-    ) -> Result<SignedCert, SignError> {
+    pub async fn sign_client(&self, subject: Subject, key: PublicKey) -> Result<SignedCert, SignError> {
         let signer = Arc::clone(&self.signer);
         let authorities = self.authorities()?;
         let authority_pem = self.client_roots_pem(&authorities.broker_issuers_pem);
@@ -105,12 +82,14 @@ impl Certificates {
         Ok(())
     }
 
-    pub(crate) async fn rotate_authority(&self, step: Step) -> Result<(), RequestError> {
+    pub async fn rotate_authority(&self, step: Step) -> Result<(), RequestError> {
         let (request, done) = match step {
             Step::Begin => {
                 let signer = Arc::clone(&self.signer);
-                let current = self.authorities()?.of_brokers;
-                let next = blocking(move || signer.create_next_authority(&current)).await?;
+                let current = self.authorities().map_err(signing_failure)?.of_brokers;
+                let next = blocking(move || signer.create_next_authority(&current))
+                    .await
+                    .map_err(signing_failure)?;
                 (
                     LoginRequest::BeginRotation(next),
                     format!(
@@ -130,8 +109,7 @@ impl Certificates {
     }
 }
 
-impl From<SignError> for RequestError {
-    fn from(error: SignError) -> RequestError {
-        RequestError::new(ErrorCode::NotPossible, error.to_string())
-    }
+/// Returns the error for the client whose request needed a signature.
+pub fn signing_failure(error: SignError) -> RequestError {
+    RequestError::new(ErrorCode::NotPossible, error.to_string())
 }
