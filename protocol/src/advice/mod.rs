@@ -7,10 +7,9 @@
 
 mod sentence;
 
-use std::fmt::{self, Display};
+use std::fmt::Display;
 
 pub use crate::rpc::advice::Advice;
-use sentence::Mark;
 pub use sentence::Sentence;
 
 /// Builds a [`Command`] from its words after `quire`. Each `{}` takes one value, which stays one word:
@@ -20,7 +19,9 @@ macro_rules! command {
     ($template:literal $(, $value:expr)* $(,)?) => {{
         // The compiler compares the number of values with the template.
         let _ = || format!($template $(, { let _ = stringify!($value); "" })*);
-        $crate::advice::Command::from_template($template, &[$(::std::format!("{}", $value)),*])
+        // The statement drops the references, which a future could not hold across an await. A `str` needs the second `&`.
+        let command = $crate::advice::Command::from_template($template, &[$(&&$value),*]);
+        command
     }};
 }
 
@@ -61,14 +62,15 @@ impl Command {
 
     /// Use [`command!`](crate::command). Arguments must come before the flags.
     #[doc(hidden)]
-    pub fn from_template(template: &str, values: &[String]) -> Command {
+    pub fn from_template(template: &str, values: &[&dyn Display]) -> Command {
         let mut values = values.iter();
         let mut words = template.split_whitespace().peekable();
         let mut fill = |word: &str| {
             let mut parts = word.split("{}");
             let first = parts.next().unwrap_or_default().to_owned();
             parts.fold(first, |filled, part| {
-                filled + values.next().expect("the macro has counted the values") + part
+                let value = values.next().expect("the macro has counted the values");
+                format!("{filled}{value}{part}")
             })
         };
 
@@ -125,21 +127,15 @@ impl Command {
     pub fn starts_with(&self, words: &str) -> bool {
         format!("{} ", self.words.join(" ")).starts_with(&format!("{words} "))
     }
-}
 
-impl Display for Command {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let write_word = |f: &mut fmt::Formatter<'_>, mark: Mark, word: &str| {
-            [" ", mark.as_str(), word].into_iter().try_for_each(|part| f.write_str(part))
-        };
-
-        f.write_str(Mark::Command.as_str())?;
-        f.write_str("quire")?;
-        self.words.iter().try_for_each(|word| write_word(f, Mark::Word, word))?;
+    fn text(&self) -> String {
+        let mut words = vec!["quire"];
+        words.extend(self.words.iter().map(String::as_str));
         if !self.trailing.is_empty() {
-            f.write_str(" --")?;
+            words.push("--");
+            words.extend(self.trailing.iter().map(String::as_str));
         }
-        self.trailing.iter().try_for_each(|word| write_word(f, Mark::TrailingWord, word))
+        words.join(" ")
     }
 }
 
@@ -189,6 +185,7 @@ mod tests {
         for (command, expected) in [
             (command!("group reset {} --to end", "g"), "quire group reset g --to end"),
             (command!("group reset {} --to end", "-g"), "quire group reset --to end -- '-g'"),
+            (command!("topic describe {}", "orders-1"[..6]), "quire topic describe orders"),
             (command!("consume t --group {}", "-g"), "quire consume t --group='-g'"),
             (command!("topic alter t --config a={}", "b c"), "quire topic alter t --config 'a=b c'"),
         ] {

@@ -1,11 +1,11 @@
 //! A sentence for people, with the commands that it advises.
 //!
-//! `Display` is the only thing that an error type, a nested sentence and a format string have in common, so the commands travel through
-//! it. A [`Command`] writes an empty string, a [`Mark`], before each of its words. Every other writer ignores those. A [`Sentence`]
-//! recognizes them by their address, which no text can have.
+//! Commands reach a sentence through format strings, other sentences and the `Display` of errors, and a formatter passes on only text.
+//! So a [`Command`] puts itself into a thread-local variable while it writes its text, and the sentence's writer takes it from there.
 
+use std::cell::Cell;
 use std::fmt::{self, Debug, Display, Write};
-use std::ops::Deref;
+use std::ops::{Deref, Range};
 
 use super::Command;
 use crate::rpc::advice::{Advice, AdvisedCommand};
@@ -15,7 +15,7 @@ use crate::rpc::advice::{Advice, AdvisedCommand};
 macro_rules! sentence {
     ($($arguments:tt)*) => {{
         // The statement drops the arguments, which a future could not hold across an await.
-        let sentence = $crate::advice::Sentence::new(format_args!($($arguments)*));
+        let sentence = $crate::advice::Sentence::format(format_args!($($arguments)*));
         sentence
     }};
 }
@@ -24,39 +24,40 @@ macro_rules! sentence {
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Sentence {
     text: String,
-    /// Each command with the offset of its first byte, in order.
-    commands: Vec<(usize, Command)>,
+    /// Each command with its bytes in the text, in order.
+    commands: Vec<(Range<usize>, Command)>,
 }
 
-/// The kind of text that a [`Command`] or a [`Sentence`] writes next.
-#[derive(Clone, Copy)]
-pub(super) enum Mark {
-    Command = 1,
-    Word = 2,
-    TrailingWord = 3,
+thread_local! {
+    /// The command whose text is being written. Only a [`Recorder`] looks at it.
+    static CURRENT_COMMAND: Cell<Option<Command>> = const { Cell::new(None) };
 }
 
-/// Each mark is an empty slice from the inside of this string.
-static MARKS: &str = "marks of a sentence";
-
+/// Collects a text, and the offsets at which its commands start.
+#[derive(Default)]
 struct Recorder {
-    sentence: Sentence,
-    last_mark: Option<Mark>,
+    text: String,
+    commands: Vec<(usize, Command)>,
 }
 
 impl Sentence {
     /// Formats a value, such as an error, and keeps the commands that it displays.
     pub fn new(text: impl Display) -> Sentence {
-        let mut recorder = Recorder { sentence: Sentence::default(), last_mark: None };
-        write!(recorder, "{text}").expect("the recorder does not fail");
-        recorder.sentence
+        Sentence::format(format_args!("{text}"))
+    }
+
+    /// Use [`sentence!`](crate::sentence).
+    #[doc(hidden)]
+    pub fn format(arguments: fmt::Arguments<'_>) -> Sentence {
+        let mut recorder = Recorder::default();
+        recorder.write_fmt(arguments).expect("the recorder does not fail");
+        Sentence::with_commands(recorder.text, recorder.commands)
     }
 
     /// Restores a fixed or stored text, given the commands that its writer may have advised. Only a command's last occurrence counts,
     /// because such a text has its advice after the names that it quotes.
     pub fn restore(text: &str, advised: impl IntoIterator<Item = Command>) -> Sentence {
-        let placed =
-            advised.into_iter().filter_map(|command| Some((text.rfind(&command.to_string())?, command)));
+        let placed = advised.into_iter().filter_map(|command| Some((text.rfind(&command.text())?, command)));
         Sentence::with_commands(text.to_owned(), placed.collect())
     }
 
@@ -97,35 +98,33 @@ impl Sentence {
     pub fn truncated(mut self, bytes_max: usize) -> Sentence {
         let mut end = self.text.floor_char_boundary(bytes_max);
         // A part of a command could be another command.
-        while let Some((start, _)) =
-            self.commands.pop_if(|(start, command)| *start + command.to_string().len() > end)
-        {
-            end = end.min(start);
+        while let Some((bytes, _)) = self.commands.pop_if(|(bytes, _)| bytes.end > end) {
+            end = end.min(bytes.start);
         }
         self.text.truncate(end);
         self
     }
 
-    /// Keeps the commands that the text has at their offsets, because those come from outside.
-    fn with_commands(text: String, mut commands: Vec<(usize, Command)>) -> Sentence {
-        commands.sort_by_key(|(start, _)| *start);
+    /// Keeps only the commands that the text has at their offsets, because offsets can come from the network.
+    fn with_commands(text: String, mut placed: Vec<(usize, Command)>) -> Sentence {
+        placed.sort_by_key(|(start, _)| *start);
+        let mut commands = Vec::new();
         let mut end = 0;
-        commands.retain(|(start, command)| {
-            let written = command.to_string();
-            let is_there = *start >= end && text.get(*start..).is_some_and(|rest| rest.starts_with(&written));
-            if is_there {
+        for (start, command) in placed {
+            let written = command.text();
+            if start >= end && text.get(start..).is_some_and(|rest| rest.starts_with(&written)) {
                 end = start + written.len();
+                commands.push((start..end, command));
             }
-            is_there
-        });
+        }
         Sentence { text, commands }
     }
 
-    fn write(&self, f: &mut fmt::Formatter<'_>, map: impl Fn(&Command) -> Command) -> fmt::Result {
+    fn write(&self, f: &mut fmt::Formatter<'_>, map: &dyn Fn(&Command) -> Command) -> fmt::Result {
         let mut end = 0;
-        for (start, command) in &self.commands {
-            write!(f, "{}{}", &self.text[end..*start], map(command))?;
-            end = start + command.to_string().len();
+        for (bytes, command) in &self.commands {
+            write!(f, "{}{}", &self.text[end..bytes.start], map(command))?;
+            end = bytes.end;
         }
         f.write_str(&self.text[end..])
     }
@@ -133,11 +132,14 @@ impl Sentence {
 
 impl Advice {
     /// Adds a sentence's commands, and returns its text for another field of the same message.
+    ///
+    /// A message has one list of commands for all its texts, which are plain strings in any of its fields. The protocol identifies a
+    /// command's text by its CRC. The offset alone would also match a user's name that looks like the command, in another text.
     pub fn add(&mut self, sentence: Sentence) -> String {
         let sentence_crc = crc32fast::hash(sentence.text.as_bytes());
-        self.commands.extend(sentence.commands.into_iter().map(|(start, Command { words, trailing })| {
-            AdvisedCommand { sentence_crc, start: start as u32, words, trailing }
-        }));
+        for (bytes, Command { words, trailing }) in sentence.commands {
+            self.commands.push(AdvisedCommand { sentence_crc, start: bytes.start as u32, words, trailing });
+        }
         sentence.text
     }
 
@@ -150,31 +152,27 @@ impl Advice {
 /// Prost derives `Eq` for no message with a list of messages.
 impl Eq for Advice {}
 
-impl Mark {
-    pub(super) fn as_str(self) -> &'static str {
-        &MARKS[self as usize..self as usize]
+impl Display for Command {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        CURRENT_COMMAND.set(Some(self.clone()));
+        let written = f.write_str(&self.text());
+        CURRENT_COMMAND.set(None);
+        written
     }
 }
 
 impl Write for Recorder {
     fn write_str(&mut self, text: &str) -> fmt::Result {
-        let sentence = &mut self.sentence;
-        let marks = [Mark::Command, Mark::Word, Mark::TrailingWord];
-        let mark = marks.into_iter().find(|mark| std::ptr::eq(mark.as_str(), text));
-        match (mark, self.last_mark, sentence.commands.last_mut()) {
-            (Some(Mark::Command), ..) => sentence.commands.push((sentence.text.len(), Command::default())),
-            (None, Some(Mark::Word), Some((_, command))) => command.words.push(text.to_owned()),
-            (None, Some(Mark::TrailingWord), Some((_, command))) => command.trailing.push(text.to_owned()),
-            _ => {}
+        if let Some(command) = CURRENT_COMMAND.take() {
+            self.commands.push((self.text.len(), command));
         }
-        self.last_mark = mark;
-        sentence.text.write_str(text)
+        self.text.write_str(text)
     }
 }
 
 impl Display for Sentence {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.write(f, Command::clone)
+        self.write(f, &Command::clone)
     }
 }
 
@@ -267,6 +265,12 @@ mod tests {
             advice.add_all(vec![sentence!("see: {}; {name}", command!("topic list")), sentence!("{name}")]);
         let shown = texts.into_iter().map(|text| flagged(&Sentence::decode(text, Some(&advice))));
         assert_eq!(Vec::from_iter(shown), ["see: quire topic list -F; see: quire topic list", name]);
+    }
+
+    #[test]
+    fn a_command_that_became_a_string_is_text() {
+        let nested = fmt::from_fn(|f| f.write_str(&command!("ping").to_string()));
+        assert_eq!(flagged(&sentence!("{nested}; {}", command!("ping"))), "quire ping; quire ping -F");
     }
 
     #[test]
