@@ -1,4 +1,6 @@
 //! `quire man-pages`: a manual page in roff for each command, made from the definitions that `--help` shows.
+//!
+//! `clap_mangen` does not serve, because it sets examples as prose: `man` wraps them and appends the next sentence, so a copy fails.
 
 use std::path::PathBuf;
 

@@ -2,6 +2,9 @@
 //!
 //! It is a B+ tree of reference-counted nodes. A clone copies one pointer, and a change copies the shared nodes on the path to its
 //! leaf. [`SharedMap::diff`] and `==` skip shared nodes, so comparing two versions costs as much as the changes between them.
+//!
+//! `imbl::OrdMap` has the same operations at a similar speed, but deny.toml does not allow its licence (MPL), it adds eight crates to
+//! every build, and it compiles to more code for each type of map.
 
 use std::borrow::Borrow;
 use std::cmp::Ordering;
