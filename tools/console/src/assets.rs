@@ -6,6 +6,7 @@ use std::sync::LazyLock;
 use axum::Router;
 use axum::http::header;
 use axum::routing::get;
+use quire_html::assets::{CHARTS_SCRIPT, STYLE, UPLOT_SCRIPT, UPLOT_STYLE};
 
 /// The path of every asset starts with this.
 const PREFIX: &str = "/assets/";
@@ -32,10 +33,10 @@ struct Asset {
 /// Pages load these in this order.
 const ASSETS: &[Asset] = &[
     asset!("icon.svg", "image/svg+xml"),
-    asset!("vendor/uplot-1.6.32/uPlot.min.css", CSS),
-    asset!("console.css", CSS),
-    asset!("vendor/uplot-1.6.32/uPlot.iife.min.js", SCRIPT),
-    asset!("charts.js", SCRIPT),
+    Asset { path: "vendor/uplot-1.6.32/uPlot.min.css", content_type: CSS, content: UPLOT_STYLE },
+    Asset { path: "console.css", content_type: CSS, content: STYLE },
+    Asset { path: "vendor/uplot-1.6.32/uPlot.iife.min.js", content_type: SCRIPT, content: UPLOT_SCRIPT },
+    Asset { path: "charts.js", content_type: SCRIPT, content: CHARTS_SCRIPT },
     asset!("page.js", SCRIPT),
     asset!("replay.js", SCRIPT),
     asset!("session.js", SCRIPT),
@@ -70,9 +71,4 @@ pub fn contains(path: &str) -> bool {
 pub fn addresses(extension: &str) -> impl Iterator<Item = String> {
     let matching = ASSETS.iter().filter(move |asset| asset.path.ends_with(extension));
     matching.map(|asset| format!("{PREFIX}{}?v={:x}", asset.path, *VERSION))
-}
-
-/// Concatenates the assets whose names end with `suffix`.
-pub fn contents(suffix: &str) -> String {
-    ASSETS.iter().filter(|asset| asset.path.ends_with(suffix)).map(|asset| asset.content).collect()
 }

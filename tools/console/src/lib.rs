@@ -10,8 +10,6 @@
 //! [`SharedConsole`] has one for each user who has signed in.
 #![forbid(unsafe_code)]
 
-pub mod document;
-
 mod access;
 mod address;
 mod assets;

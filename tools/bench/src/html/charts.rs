@@ -2,8 +2,9 @@
 
 use maud::{Html, html};
 use quire_command::output::counted;
-use quire_console::document::{Line, StaticChart, Stroke, Unit};
+use quire_html::Unit;
 
+use super::static_chart::{Line, StaticChart, Stroke};
 use super::{distribution, timeline};
 use crate::figure::{latency_of, median_run};
 use crate::report::{LatencyKind, Report, Run, Second, Throughput};

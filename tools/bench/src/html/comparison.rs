@@ -1,7 +1,7 @@
 //! The HTML page that compares several reports.
 
 use maud::{Html, html};
-use quire_console::document::{table, text};
+use quire_html::{table, text};
 
 use super::{charts, elements, tables};
 use crate::compare::report_label;

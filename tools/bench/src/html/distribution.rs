@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use quire_console::document::{Line, Mark, StaticChart, Stroke, Unit};
+use quire_html::Unit;
 
+use super::static_chart::{Line, Mark, StaticChart, Stroke};
 use super::timeline::{self, Points, drawable};
 use crate::compare::report_label;
 use crate::figure::{latency_of, median_run};

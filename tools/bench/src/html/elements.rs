@@ -3,7 +3,7 @@
 use maud::{Html, html};
 use quire_command::output::counted;
 use quire_command::time;
-use quire_console::document::text;
+use quire_html::text;
 use quire_protocol::Timestamp;
 
 use crate::figure::{FigureValues, REPETITIONS_MIN, Unit};

@@ -6,9 +6,11 @@
 mod charts;
 mod comparison;
 mod distribution;
+mod document;
 mod elements;
 mod search;
 mod single;
+mod static_chart;
 mod tables;
 mod timeline;
 
@@ -16,7 +18,6 @@ use std::path::Path;
 
 use maud::{Html, html};
 use quire_command::failure::Failure;
-use quire_console::document;
 
 use super::report::Report;
 use super::{FailedCombination, remark, title};

@@ -1,9 +1,10 @@
 //! The section on a search: its answer, and the latency at each rate.
 
 use maud::{Html, html};
-use quire_console::document::{Line, Mark, StaticChart, Stroke, Unit, text};
+use quire_html::{Unit, text};
 
 use super::distribution::on_log_axis;
+use super::static_chart::{Line, Mark, StaticChart, Stroke};
 use super::timeline::drawable;
 use crate::compare::report_label;
 use crate::report::{Report, Step};

@@ -2,7 +2,7 @@
 
 use maud::{Html, html};
 use quire_command::output::counted;
-use quire_console::document::text;
+use quire_html::text;
 
 use super::{charts, elements, tables};
 use crate::figure::{Figure, Unit};

@@ -2,7 +2,7 @@
 
 use maud::{Html, html};
 use quire_command::output;
-use quire_console::document::{table, text};
+use quire_html::{table, text};
 
 use super::elements;
 use crate::compare::report_label;

@@ -1,7 +1,8 @@
 //! Turns the seconds of repetitions into the lines of a chart.
 
-use quire_console::document::{Line, StaticChart, Stroke, Unit};
+use quire_html::Unit;
 
+use super::static_chart::{Line, StaticChart, Stroke};
 use crate::compare::report_label;
 use crate::figure::median_run;
 use crate::report::{Report, Run, Second};

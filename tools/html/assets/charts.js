@@ -2,7 +2,7 @@
 (() => {
   "use strict";
 
-  // These types are those of src/view/chart.rs.
+  // These types are those of src/unit.rs, the console's view/chart.rs and the bench's html/static_chart.rs.
   /** @typedef {"count" | "seconds" | "microseconds" | "bytes" | "bytes_per_second" | "percent" | "nines"} Unit */
   /** @typedef {{ unit: Unit, times: number[], series: { label: string, values: (number | null)[] }[] }} Chart */
   /** @typedef {{ label: string, colour: number, stroke: "strong" | "faint" | "dashed", points: [number, number | null][] }} Line */

@@ -4,7 +4,7 @@
 //! right-to-left text from reordering its surroundings.
 
 use maud::{Html, Output, ToHtml, html};
-pub use quire_command::printable::is_invisible;
+use quire_protocol::advice::is_invisible;
 
 /// Renders a name or a sentence that may contain users' text.
 pub fn text(text: &str) -> Html {
