@@ -112,9 +112,10 @@ const CRATE_RULES: &[CrateRules] = &[
         may_use: &["quire-schema", "quire-protocol", "quire-storage", "quire-base", "quire-client"],
         may_not_touch: FORBIDDEN_IN_TOOLS,
     },
+    CrateRules { folder: "tools/html", may_use: &["quire-protocol"], may_not_touch: ASYNC_AND_NETWORK },
     CrateRules {
         folder: "tools/console",
-        may_use: &["quire-protocol", "quire-base", "quire-client", "quire-command"],
+        may_use: &["quire-protocol", "quire-base", "quire-client", "quire-command", "quire-html"],
         // It uses rustls to serve HTTPS.
         may_not_touch: &["memmap2", "quinn"],
     },
@@ -131,8 +132,8 @@ const CRATE_RULES: &[CrateRules] = &[
             "quire-base",
             "quire-client",
             "quire-command",
-            "quire-console",
             "quire-drill",
+            "quire-html",
             "quire-kafka",
         ],
         may_not_touch: FORBIDDEN_IN_TOOLS,

@@ -25,6 +25,7 @@ const CRATE_FOLDERS: &[&str] = &[
     "tools/admin/",
     "tools/command/",
     "tools/schema/",
+    "tools/html/",
     "tools/console/",
     "tools/drill/",
     "tools/bench/",
