@@ -139,7 +139,10 @@ export async function open(test, link) {
   page.on("request", (request) => new URL(request.url()).origin !== origin && problems.push(`loaded ${request.url()}`));
   const assets = process.env.QUIRE_ASSETS;
   if (assets) {
-    await page.route("**/assets/*", (route) => route.fulfill({ path: join(assets, basename(new URL(route.request().url()).pathname)) }));
+    await page.route("**/assets/*", (route) => {
+      const path = join(assets, basename(new URL(route.request().url()).pathname));
+      return existsSync(path) ? route.fulfill({ path }) : route.fallback();
+    });
   }
   // A plain path would get the sign-in page first, which hides the status of the page itself.
   const goto = page.goto.bind(page);
