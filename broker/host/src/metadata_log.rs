@@ -126,6 +126,7 @@ pub enum ProposeError {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::sync::atomic::{AtomicUsize, Ordering};
 
     use futures_util::FutureExt;
@@ -180,6 +181,7 @@ mod tests {
         let throttle = ProposalThrottle::new(Duration::from_secs(1));
         let propose = |_| Box::pin(throttle.propose(&metadata, Request::DeleteTopic { name: "t".into() }));
         let first = timeout(Duration::from_secs(2), select_all((0..22).map(propose))).await;
-        assert!(matches!(first, Ok((Err(ProposeError::Unavailable { .. }), 21, _))));
+        let first = first.map(|(result, position, _)| (result, position));
+        assert_matches!(first, Ok((Err(ProposeError::Unavailable { .. }), 21)));
     }
 }

@@ -33,6 +33,7 @@ pub enum Event<M: StateMachine> {
 }
 
 /// I/O that the driver's owner must perform.
+#[derive(Debug)]
 pub enum Command<M: StateMachine> {
     /// Append one batch. All appends between two drains go through one produce stream.
     Append {

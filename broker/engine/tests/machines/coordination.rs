@@ -1,5 +1,7 @@
 //! The driver and the coordinator, with a counter as their state machine.
 
+use std::assert_matches;
+
 use quire_engine::coordination::{
     Command, Driver, Event, Input, KeyValue, Leadership, LoadId, Now, Output, Rejection, RequestId,
     StateMachine,
@@ -121,16 +123,16 @@ fn any_machine_is_loaded_responds_after_commit_and_is_reloaded_after_a_failed_ap
     let mut report = counter_driver();
     let add = |request| Event::Input(Input::Request { id: RequestId(1), request });
     let [Command::Drain(load)] = report(leadership_event(1, None))[..] else { panic!("no load") };
-    assert!(matches!(report(add(1))[..], [Command::Respond(_, Err(Error::Rejected(Rejection::Loading)))]));
+    assert_matches!(report(add(1))[..], [Command::Respond(_, Err(Error::Rejected(Rejection::Loading)))]);
     replay(&mut report, load, vec![sum_record(5), ("mark".into(), None)]);
     let [Command::Append { serial, ref records, .. }] = report(add(2))[..] else { panic!("no append") };
     assert_eq!(*records, [sum_record(7)]);
-    assert!(matches!(report(Event::Appended(serial, Ok(())))[..], [Command::Respond(_, Ok(7))]));
+    assert_matches!(report(Event::Appended(serial, Ok(())))[..], [Command::Respond(_, Ok(7))]);
 
     let [Command::Append { serial, .. }] = report(add(1))[..] else { panic!("no append") };
     let failed = report(Event::Appended(serial, Err(ErrorCode::TimedOut)));
     let [Command::Respond(_, Err(ref error)), Command::Drain(load)] = failed[..] else { panic!("no reload") };
     assert_eq!(*error, Error::Rejected(Rejection::Unknown));
     replay(&mut report, load, vec![sum_record(7), ("sum".into(), None)]);
-    assert!(matches!(report(add(1))[..], [Command::Respond(_, Err(Error::Corrupt))]));
+    assert_matches!(report(add(1))[..], [Command::Respond(_, Err(Error::Corrupt))]);
 }
