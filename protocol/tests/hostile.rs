@@ -6,6 +6,7 @@
 use std::alloc::System;
 use std::fs;
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
@@ -24,9 +25,14 @@ static ALLOCATOR: Cap<System> = Cap::new(System, usize::MAX);
 
 /// Mutated inputs per target, unless its time runs out first.
 const MUTATIONS_PER_TARGET: u64 = 100_000;
+/// Even a slow machine runs this many, so that the count of valid batches does not depend on time.
+const MUTATIONS_MIN: u64 = 2000;
 /// Bounds one target's share of the test's time on a slow machine.
 const TARGET_TIME_MAX: Duration = Duration::from_secs(4);
 const INPUT_BYTES_MAX: usize = 4096;
+
+/// The inputs that have reached the assertions of [`check_valid_is_readable`].
+static VALID_BATCHES: AtomicUsize = AtomicUsize::new(0);
 
 /// The memory that a target may allocate for an input of a given length.
 type MemoryBudget = fn(usize) -> usize;
@@ -44,6 +50,7 @@ fn decoders_survive_hostile_input() {
     fuzz_target("batch header", fuzz_header, PROPORTIONAL_BUDGET, &corpus);
     fuzz_target("frame", fuzz_frame, PROPORTIONAL_BUDGET, &corpus);
     fuzz_target("records", fuzz_records, PROPORTIONAL_BUDGET, &corpus);
+    check_mutations_were_valid(fuzz_records, &corpus);
     fuzz_target("stream messages", fuzz_streams, PROPORTIONAL_BUDGET, &corpus);
     fuzz_target("replicate messages", fuzz_replication, PROPORTIONAL_BUDGET, &corpus);
     fuzz_target("requests", fuzz_requests, PROPORTIONAL_BUDGET, &corpus);
@@ -51,6 +58,15 @@ fn decoders_survive_hostile_input() {
     check_long_lists();
     fuzz_target("metadata records", fuzz_metadata, PROPORTIONAL_BUDGET, &corpus);
     fuzz_target("compressed records", fuzz_compressed, DECOMPRESSION_BUDGET, &corpus);
+    check_mutations_were_valid(fuzz_compressed, &corpus);
+}
+
+/// Asserts that the target, which has just run, found more valid batches than the corpus itself has.
+fn check_mutations_were_valid(target: fn(&[u8]), corpus: &[(String, Vec<u8>)]) {
+    let with_mutations = VALID_BATCHES.swap(0, Ordering::Relaxed);
+    corpus.iter().for_each(|(_, input)| target(input));
+    let in_corpus = VALID_BATCHES.swap(0, Ordering::Relaxed);
+    assert!(with_mutations > in_corpus, "no mutated batch is valid");
 }
 
 fn fuzz_header(input: &[u8]) {
@@ -104,6 +120,7 @@ fn check_valid_is_readable(header: BatchHeader, input: &[u8]) {
         assert!(batch::Compactable::open(&header, &batch).is_ok());
         let records = Records::open(&header, &batch.freeze()).expect("it was accepted");
         assert_eq!(records.filter(Result::is_ok).count(), header.record_count as usize);
+        VALID_BATCHES.fetch_add(1, Ordering::Relaxed);
     }
 }
 
@@ -200,7 +217,7 @@ fn fuzz_target(name: &str, target: fn(&[u8]), budget: MemoryBudget, corpus: &[(S
         let mut random = Random(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) + 1);
         let input = mutated_input(&mut random, corpus);
         run_within_budget(&format_args!("{name}: seed {seed}"), target, budget, &input);
-        if seed % 64 == 0 && start.elapsed() > TARGET_TIME_MAX {
+        if seed >= MUTATIONS_MIN && seed % 64 == 0 && start.elapsed() > TARGET_TIME_MAX {
             println!("{name}: {seed} mutated inputs in {TARGET_TIME_MAX:?}");
             return;
         }
