@@ -308,9 +308,14 @@ fn durations_are_read_as_java_reads_them() {
         assert_eq!(parse(text), None, "{text}");
     }
     let pieces = ["T", "D", "H", "M", "S", "-", ".", "7", "9223372036854775807", "\u{e9}"];
+    // Single characters hardly ever make a duration.
+    let pieces = [&pieces[..], &["7D", "T7H", "7M", "7.7S"]].concat();
     let mut random = SplitMix64::new(1);
+    let mut valid = 0;
     for length in (0..10).cycle().take(5000) {
         let text = String::from_iter((0..length).map(|_| pieces[random.below(pieces.len() as u64) as usize]));
         assert_eq!(parse(&format!("P{text}")), parse(&format!("+p{}", text.to_lowercase())));
+        valid += u32::from(parse(&format!("P{text}")).is_some());
     }
+    assert!(valid > 30, "{valid}");
 }

@@ -94,6 +94,7 @@ fn large_replicas_are_exchanged_for_small_ones() {
 
 #[test]
 fn rebalance_uses_all_racks_and_converges_in_one_plan() {
+    let mut moves = 0;
     for seed in 0..100 {
         let mut random = SplitMix64::new(seed);
         let mut below = |end: u32| random.below(end.into()) as u32;
@@ -104,6 +105,7 @@ fn rebalance_uses_all_racks_and_converges_in_one_plan() {
             cluster.add_broker(['a', 'b', 'c'][below(1 + seed as u32 % 3) as usize]);
         }
         let (first, second) = (cluster.rebalance(&usage), cluster.rebalance(&usage));
+        moves += first.moves.len();
         assert_eq!((second.moves, second.before), (vec![], first.after), "seed {seed}");
         let racks = |is_meant: &dyn Fn(BrokerId) -> bool| {
             let brokers = cluster.image().brokers().filter(|it| is_meant(it.id));
@@ -117,6 +119,7 @@ fn rebalance_uses_all_racks_and_converges_in_one_plan() {
             );
         }
     }
+    assert!(moves > 0, "{moves}");
 }
 
 /// Returns a usage with 1 GB partitions, and 100 GB disks with `free_gb` free.

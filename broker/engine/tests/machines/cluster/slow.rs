@@ -349,6 +349,7 @@ fn an_hour_of_uneven_load_on_healthy_brokers_relieves_none() {
 
 #[test]
 fn whatever_the_times_fewer_than_half_are_marked_and_all_return() {
+    let mut beats_with_marks = 0;
     for seed in 0..20 {
         let mut random = SplitMix64::new(seed);
         let brokers = 2 + random.below(6) as usize;
@@ -362,8 +363,10 @@ fn whatever_the_times_fewer_than_half_are_marked_and_all_return() {
             for _ in 0..random.below(100) {
                 timed.beat(|broker| syncs(sync_ms[broker as usize]));
                 assert!(2 * timed.marked().len() < brokers, "seed {seed}");
+                beats_with_marks += u32::from(!timed.marked().is_empty());
             }
         }
         timed.run_until_marked(&[], &vec![2; brokers]);
     }
+    assert!(beats_with_marks > 0, "{beats_with_marks}");
 }

@@ -382,6 +382,7 @@ pub(super) mod tests {
 
     #[test]
     fn a_new_name_with_its_denials_opens_nothing() {
+        let mut opened = 0;
         for seed in 0..3000 {
             let mut random = SplitMix64::new(seed);
             let mut acls = Acls::default();
@@ -400,10 +401,12 @@ pub(super) mod tests {
                         let case = format_args!("seed {seed}: {requester:?}, {operation:?}");
                         assert!(may(&acls, FROM) || !may(&after, TO), "{case}");
                         assert!(may(&acls, FROM) || !may(&acls, TO) || has_warning, "{case}");
+                        opened += u32::from(!may(&acls, FROM) && may(&acls, TO));
                     }
                 }
             }
         }
+        assert!(opened > 100, "{opened}");
     }
 
     #[test]
@@ -431,6 +434,7 @@ pub(super) mod tests {
     #[test]
     fn a_preview_names_every_client_that_loses_a_group_or_gains_a_topic() {
         let topics = [FROM, TO, "other"].into_iter().collect_set();
+        let (mut lost, mut gained) = (0, 0);
         for seed in 0..3000 {
             let mut random = SplitMix64::new(seed);
             let resource_type = [ResourceType::Group, ResourceType::Topic][seed as usize % 2];
@@ -455,6 +459,7 @@ pub(super) mod tests {
                     let covers =
                         |loss: &Loss| loss.name == name || loss.is_prefix && name.starts_with(loss.name);
                     assert!(!is_lost || losses.iter().any(covers), "seed {seed}: {principal} loses {name}");
+                    lost += u32::from(is_lost);
                 }
                 for name in &topics {
                     let is_gained = preview.is_allowed(requester, Operation::Read, Resource::Topic(name))
@@ -473,8 +478,10 @@ pub(super) mod tests {
                         !is_gained || is_granted_by_name || is_named,
                         "seed {seed}: {principal} gains {name}"
                     );
+                    gained += u32::from(is_gained && !is_granted_by_name);
                 }
             }
         }
+        assert!(lost > 20 && gained > 20, "{lost} {gained}");
     }
 }

@@ -140,6 +140,7 @@ fn deleting_part_of_a_role_keeps_the_rest() {
 
 #[test]
 fn the_index_agrees_with_a_scan_of_all_entries() {
+    let mut allowed = 0;
     for seed in 0..200 {
         let random = &mut SplitMix64::new(seed);
         let mut acls = random_acls(random);
@@ -159,8 +160,10 @@ fn the_index_agrees_with_a_scan_of_all_entries() {
             let found = acls.authorize(BILLING, Write, Topic(&topic));
             assert_eq!(found.is_allowed(), expected, "seed {seed}, topic {topic}");
             assert!(!expected || acls.may_write_some_topic(BILLING), "seed {seed}");
+            allowed += u32::from(expected);
         }
     }
+    assert!(allowed > 100, "{allowed}");
     assert!(!acls_of(&[], &[on_topic(Read, "t"), on_group(All, "t")]).may_write_some_topic(BILLING));
     assert!(
         !acls_of(&[], &[on_topic(Write, "t"), on_topic(All, "*").denied()]).may_write_some_topic(BILLING)

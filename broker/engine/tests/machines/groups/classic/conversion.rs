@@ -383,6 +383,7 @@ fn subscriptions_and_assignments_decode_whole_or_not_at_all() {
     let decoded = decode_subscription(&newer, &known).expect("later versions only append fields");
     assert_eq!((decoded.owned, decoded.rack), (partitions("a", [1]), Some("r".into())));
     let mut random = SplitMix64::new(1);
+    let (mut subscriptions, mut assignments) = (0, 0);
     for mut bytes in [newer, encoded.to_vec()].into_iter().cycle().take(4000) {
         for _ in 0..2 {
             let at = random.below(bytes.len() as u64) as usize;
@@ -391,7 +392,10 @@ fn subscriptions_and_assignments_decode_whole_or_not_at_all() {
         let owned = decode_subscription(&bytes, &known).map_or(0, |it| it.owned.len());
         let assigned = decode_assignment(&bytes, &known).map_or(0, |it| it.partitions.len());
         assert!(owned.max(assigned) * 4 <= bytes.len());
+        subscriptions += u32::from(owned > 0);
+        assignments += u32::from(assigned > 0);
     }
+    assert!(subscriptions > 10 && assignments > 10, "{subscriptions} {assignments}");
 }
 
 #[test]

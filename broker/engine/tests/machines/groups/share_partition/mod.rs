@@ -412,11 +412,13 @@ fn state_has_a_fixed_encoding_and_damage_never_panics() {
         assert_eq!(ShareState::decode(&malformed), Err(MalformedState));
     }
     let mut random = SplitMix64::new(1);
+    let mut accepted = 0;
     for _ in 0..2000 {
         let damaged =
             bytes.iter().map(|&byte| if random.below(4) == 0 { random.below(256) as u8 } else { byte });
         let damaged = Vec::from_iter(damaged);
         let Ok(state) = ShareState::decode(&damaged) else { continue };
+        accepted += u32::from(damaged != bytes);
         let mut detailed = state.clone();
         detailed.decode_details(&Vec::from_iter(damaged.iter().map(|byte| byte % 3)));
         SharePartition::<char>::new(Time::ZERO, &detailed, with_letters()).status(Time::ZERO);
@@ -426,4 +428,5 @@ fn state_has_a_fixed_encoding_and_damage_never_panics() {
         queue.fetch('a', about(500));
         assert_eq!(ShareState::decode(&state.encode()), Ok(state));
     }
+    assert!(accepted > 20, "{accepted}");
 }
