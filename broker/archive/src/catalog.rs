@@ -471,6 +471,7 @@ mod tests {
     #[test]
     fn a_mutated_body_is_refused_or_round_trips() {
         let mut random = SplitMix64::new(1);
+        let mut accepted = 0;
         for _ in 0..1000 {
             let mut body = Vec::new();
             sample(1).put(&mut body);
@@ -478,7 +479,9 @@ mod tests {
             body[at] = random.below(256) as u8;
             if let Some(catalog) = <Catalog as Stored>::take(&mut body.as_slice()) {
                 assert_eq!(Catalog::decode(&catalog.encode()), Ok(catalog));
+                accepted += 1;
             }
         }
+        assert!(accepted > 10, "{accepted}");
     }
 }

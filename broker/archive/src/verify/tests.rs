@@ -208,6 +208,7 @@ fn trimmed_objects_and_outages_are_not_damage() {
 #[test]
 fn a_mutated_body_is_refused_or_encodes_to_itself() {
     fn fuzz<T: Stored>(value: &T) {
+        let mut accepted = 0;
         for seed in 0..1000 {
             let (mut random, mut body, mut again) = (SplitMix64::new(seed), Vec::new(), Vec::new());
             value.put(&mut body);
@@ -218,8 +219,10 @@ fn a_mutated_body_is_refused_or_encodes_to_itself() {
             if let Some(decoded) = T::take(&mut rest) {
                 decoded.put(&mut again);
                 assert_eq!([&again, rest].concat(), body, "seed {seed}");
+                accepted += 1;
             }
         }
+        assert!(accepted > 10, "{accepted}");
     }
     let (bucket, head) = archive(|_, _| {});
     let manifest = ready(load_manifest(&bucket, &head.manifest.unwrap(), Range::default()));
