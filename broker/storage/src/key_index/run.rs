@@ -410,6 +410,7 @@ mod tests {
 
     #[test]
     fn searches_agree_with_a_scan() {
+        let mut hits = 0;
         for seed in 0..60 {
             let (disk, mut rng) = (SimDisk::new(seed), SplitMix64::new(seed));
             let entries = write_random_run(&disk, &mut rng);
@@ -420,14 +421,17 @@ mod tests {
                 let offsets = Offset(rng.below(300))..Offset(rng.below(5000));
                 let found = entries.iter().filter(|it| it.hash == hash && offsets.contains(&it.offset));
                 let found = found.map(|entry| entry.offset);
+                hits += u32::from(found.clone().next().is_some());
                 assert_eq!(reader.first_offset(hash, &offsets).expect("intact"), found.clone().min());
                 assert_eq!(reader.last_offset(hash, &offsets).expect("intact"), found.max());
             }
         }
+        assert!(hits > 100, "{hits}");
     }
 
     #[test]
     fn every_change_to_a_file_is_detected() {
+        let mut opened = 0;
         for seed in 0..600 {
             let (disk, mut rng) = (SimDisk::new(seed), SplitMix64::new(seed));
             let count = write_random_run(&disk, &mut rng).len() as u64;
@@ -447,20 +451,25 @@ mod tests {
             let Ok(mut reader) = open_run(&disk) else { continue };
             assert!((0..count).any(|position| reader.entry_at(position).is_err()), "seed {seed}");
             assert!(reader.run.is_damaged());
+            opened += 1;
         }
+        assert!(opened > 20, "{opened}");
     }
 
     #[test]
     fn trailers_with_a_valid_checksum_and_any_fields_do_not_panic() {
         let mut rng = SplitMix64::new(1);
+        let mut measured = 0;
         for _ in 0..5000 {
             let body: Vec<_> =
                 (0..108).map(|_| [0, 0, 0xff, rng.next_u64() as u8][rng.below(4) as usize]).collect();
             let bytes = small_file::seal(TRAILER_FORMAT, &body).try_into().expect("the fixed length");
             if let Some(trailer) = RunTrailer::decode(&bytes) {
                 assert!(trailer.file_len().is_none_or(|len| len > trailer.entry_count));
+                measured += u32::from(trailer.file_len().is_some());
             }
         }
+        assert!(measured > 20, "{measured}");
     }
 
     #[test]

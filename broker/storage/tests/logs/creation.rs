@@ -117,6 +117,7 @@ fn recovery_makes_the_names_above_the_log_durable() {
 /// acknowledged record, and never without its manifest once it has a record.
 #[test]
 fn log_opens_after_a_stop_during_its_first_roll() {
+    let (mut new_logs, mut rolled_logs) = (0, 0);
     for operations in 0.. {
         let disk = SimDisk::new(operations);
         let mut harness = Harness::new(disk.clone(), small_options());
@@ -140,8 +141,10 @@ fn log_opens_after_a_stop_during_its_first_roll() {
             disk.kill();
             if is_new {
                 assert_eq!(file_names(&disk), [marker_name()], "{context}: what was begun is removed");
+                new_logs += 1;
                 continue;
             }
+            rolled_logs += 1;
             lose_power(&disk);
             remove_file(&disk, MANIFEST_FILE);
             let error = open_existing(&disk).expect_err("its manifest is lost");
@@ -153,6 +156,7 @@ fn log_opens_after_a_stop_during_its_first_roll() {
         }
         if is_complete {
             assert!(operations > 10, "the first append does {operations} operations");
+            assert!(new_logs > 0 && rolled_logs > 0, "{new_logs} {rolled_logs}");
             return;
         }
     }

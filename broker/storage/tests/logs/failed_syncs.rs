@@ -199,8 +199,9 @@ impl Random {
     }
 }
 
-/// Runs a log through random kills, power losses, and syncs that hit a full disk.
-fn run_with_random_faults(seed: u64) {
+/// Runs a log through random kills, power losses, and syncs that hit a full disk. Returns how often it reopened a failed log.
+fn run_with_random_faults(seed: u64) -> u32 {
+    let mut reopened = 0;
     let mut random = Random(seed);
     let mut harness = Harness::new(SimDisk::new(seed), large_segment_options());
     for tag in 0..30 {
@@ -220,16 +221,21 @@ fn run_with_random_faults(seed: u64) {
         match (harness.log.is_poisoned(), random.below(8)) {
             (_, 0) => drop(harness.restart(|disk| disk.crash(&CrashOptions::default()))),
             (_, 1) => drop(harness.restart(SimDisk::kill)),
-            (true, _) => drop(harness.open_failed()),
+            (true, _) => {
+                harness.open_failed();
+                reopened += 1;
+            }
             (false, _) => {}
         }
     }
     harness.restart(|disk| disk.crash(&LOSE_UNSYNCED));
+    reopened
 }
 
 #[test]
 fn a_log_whose_syncs_fail_for_a_lack_of_space_loses_nothing_durable() {
-    (0..u64::from(scaled_rounds(60))).for_each(run_with_random_faults);
+    let reopened: u32 = (0..u64::from(scaled_rounds(60))).map(run_with_random_faults).sum();
+    assert!(reopened > 0, "no sync fails");
 }
 
 #[cfg(feature = "mutants")]
