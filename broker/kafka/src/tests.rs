@@ -32,6 +32,7 @@ async fn connect(
 #[test]
 fn response_schemas_agree_with_the_decoder() {
     let mut random = SplitMix64::new(1);
+    let mut accepted = 0;
     for CallEntry { key, schema, versions, round_trip } in all_calls() {
         for version in versions.flat_map(|version| [version; 150]) {
             let mut bytes = random_message(schema, version, &mut random, false);
@@ -40,9 +41,11 @@ fn response_schemas_agree_with_the_decoder() {
             corrupt_bytes(&mut bytes, &mut random);
             if let Ok(mut checked) = check_response(schema, version, bytes[..].into()).map(Bytes::from) {
                 assert!(round_trip(&mut checked, version).is_none() || checked.is_empty(), "{key} {version}");
+                accepted += 1;
             }
         }
     }
+    assert!(accepted > 100, "{accepted}");
 }
 
 #[tokio::test(start_paused = true)]
