@@ -174,6 +174,7 @@ fn changing_the_sync_mode_applies_to_pending_batches() {
 /// durable when it is acknowledged.
 #[test]
 fn whatever_the_schedule_an_acknowledged_record_survives() {
+    let mut acknowledged_streams = 0;
     for seed in 0..12 {
         let mut random = SplitMix64::new(seed);
         let config = TopicConfig { segment_bytes: 64 * 1024, ..TopicConfig::default() };
@@ -193,10 +194,12 @@ fn whatever_the_schedule_an_acknowledged_record_survives() {
             }
             check_replies(&rig, &mut streams, &mut last);
         }
+        acknowledged_streams += last.iter().flatten().count();
         rig.run_all();
         check_replies(&rig, &mut streams, &mut last);
         assert_eq!(rig.memory_in_use(), 0, "seed {seed}: everything is answered");
     }
+    assert!(acknowledged_streams > 0, "the random tasks acknowledge nothing");
 }
 
 fn check_replies(rig: &Rig, streams: &mut [Stream], last: &mut [Option<u64>; 3]) {
