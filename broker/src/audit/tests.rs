@@ -98,6 +98,7 @@ fn flood_hides_no_other_principal_and_no_other_kind() {
 
 #[test]
 fn counts_are_conserved_and_records_are_bounded() {
+    let (mut admitted, mut summaries) = (0, 0);
     for seed in 0..24 {
         let mut random = SplitMix64::new(seed);
         let [users, hosts, topics] = [(); 3].map(|()| [1, 3, 100_000][random.below(3) as usize]);
@@ -112,6 +113,7 @@ fn counts_are_conserved_and_records_are_bounded() {
             }
             let counts = filter.advance(now);
             assert!(counts.len() <= 2 * TALLIES_MAX + 2, "seed {seed}");
+            summaries += counts.len();
             for (summary, counted) in counts {
                 *reported.entry(summary.action).or_insert(0) += counted.count;
             }
@@ -122,6 +124,7 @@ fn counts_are_conserved_and_records_are_bounded() {
             if filter.admit(now, Timestamp(0), &summary) {
                 *reported.entry(summary.action).or_insert(0) += 1;
                 in_interval += 1;
+                admitted += 1;
                 assert!(in_interval <= TALLIES_MAX * PASSED_MAX as usize, "seed {seed}");
             }
         }
@@ -130,6 +133,7 @@ fn counts_are_conserved_and_records_are_bounded() {
         }
         assert_eq!(reported, sent, "seed {seed}");
     }
+    assert!(admitted > 0 && summaries > 0, "{admitted} {summaries}");
 }
 
 #[test]

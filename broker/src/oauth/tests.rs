@@ -343,11 +343,16 @@ fn damaged_tokens_are_rejected_and_damaged_keys_cause_no_panic() {
     let valid = token(1, &json!({}));
     let listed = json!({"keys": [jwk(1)]}).to_string();
     let keys = key_set(&[jwk(1)]);
+    let mut parsed = 0;
     for _ in 0..2000 {
         let damaged = damage(&valid);
         assert!(keys.verify(&damaged, &config(), NOW).is_err(), "{damaged}");
-        let _ = KeySet::parse(damage(&listed).as_bytes()).map(|keys| keys.verify(&valid, &config(), NOW));
+        if let Some(keys) = KeySet::parse(damage(&listed).as_bytes()) {
+            let _ = keys.verify(&valid, &config(), NOW);
+            parsed += 1;
+        }
     }
+    assert!(parsed > 100, "{parsed}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -278,6 +278,7 @@ async fn unreadable_subscription_has_unknown_topics() {
 /// The tasks are spawned, which also checks that every request can move between threads.
 #[tokio::test]
 async fn random_responses_cause_no_panic_and_no_control_characters() {
+    let mut failures = 0;
     for seed in 0..2 {
         let mut random = SplitMix64::new(seed);
         let respond = move |request: &MockRequest| {
@@ -297,8 +298,10 @@ async fn random_responses_cause_no_panic_and_no_control_characters() {
                 errors.iter().flatten().all(|error| !error.to_string().contains(char::is_control)),
                 "{errors:?}"
             );
+            failures += errors.iter().flatten().count();
         }
     }
+    assert!(failures > 0, "{failures}");
 }
 
 async fn send_every_request(at: HostPort) -> Vec<Option<SourceError>> {

@@ -131,6 +131,7 @@ fn request_that_matches_its_schema_is_decoded_completely() {
 fn produce_parser_agrees_with_the_decoder() {
     let api = &APIS[0];
     let mut random = SplitMix64::new(3);
+    let mut compared_topics = 0;
     for version in (api.since..=api.until).cycle().take(5000) {
         let mut bytes = random_request(api, version, &mut random);
         if random.next_u64().is_multiple_of(2) {
@@ -150,8 +151,10 @@ fn produce_parser_agrees_with_the_decoder() {
                 .into_iter()
                 .map(|data| (data.index, data.records.unwrap_or_default().into()));
             assert_eq!((target.name, target.id, batches), (topic.name, topic.topic_id, expected.collect()));
+            compared_topics += 1;
         }
     }
+    assert!(compared_topics > 100, "{compared_topics}");
 }
 
 #[test]
@@ -213,6 +216,7 @@ fn damaged_requests_take_no_memory() {
     let mut random = SplitMix64::new(2);
     let mut passed = 0;
     let mut rejected = 0;
+    let mut decoded = 0;
     for api in APIS {
         for version in api.since..=api.until {
             for _ in 0..1000 {
@@ -229,6 +233,7 @@ fn damaged_requests_take_no_memory() {
                         );
                         if let Some((left, _)) = round_trip_for(api)(bytes.into(), version) {
                             assert_eq!(left, 0, "{} {version}", api.name);
+                            decoded += 1;
                         }
                     }
                     Err(_) => rejected += 1,
@@ -238,8 +243,8 @@ fn damaged_requests_take_no_memory() {
     }
     crate::ALLOCATOR.set_limit(usize::MAX).expect("that is no limit");
     assert!(
-        passed > 1000 && rejected > 1000,
-        "{passed} requests matched their schema and {rejected} did not"
+        passed > 1000 && rejected > 1000 && decoded > 100,
+        "{passed} requests matched their schema and {rejected} did not; {decoded} were decoded"
     );
 }
 
