@@ -57,6 +57,7 @@ struct Model {
     /// Without faults, every drain must be complete.
     has_faults: bool,
     counts: Counts,
+    hand_overs: u32,
 }
 
 impl Model {
@@ -90,6 +91,7 @@ impl Model {
             dead_letters,
             has_faults,
             counts,
+            hand_overs: 0,
         }
     }
 
@@ -243,6 +245,7 @@ impl Model {
         let (log, finished) = (std::mem::take(&mut partition.log), std::mem::take(&mut partition.finished));
         let read = log.partition_point(|record| record.offset < position.offset);
         *partition = ModelPartition { log, read, finished, ..ModelPartition::default() };
+        self.hand_overs += 1;
     }
 
     fn check_state(&self) {
@@ -266,6 +269,7 @@ impl Model {
 
 #[test]
 fn random_runs_keep_order_limits_and_commits_and_finish_every_record() {
+    let (mut hand_overs, mut dead_letters) = (0, 0);
     for seed in 0..200 {
         let run = std::panic::catch_unwind(|| {
             let mut model = Model::new(seed);
@@ -275,9 +279,13 @@ fn random_runs_keep_order_limits_and_commits_and_finish_every_record() {
                 model.partitions.iter().all(|it| it.finished.len() == it.log.len())
             };
             assert!((0..20_000).any(is_finished), "the scheduler is stuck");
+            (model.hand_overs, model.counts.dead)
         });
-        assert!(run.is_ok(), "seed {seed}");
+        let Ok((handed_over, dead)) = run else { panic!("seed {seed}") };
+        hand_overs += handed_over;
+        dead_letters += dead;
     }
+    assert!(hand_overs > 20 && dead_letters > 20, "{hand_overs} {dead_letters}");
 }
 
 /// Offers records with these keys, from offset 0 on. Returns how many the scheduler took.
