@@ -96,6 +96,7 @@ fn a_mistake_is_named_with_its_line_and_key_and_without_secrets() {
 
 #[test]
 fn a_damaged_file_gives_a_plan_or_a_line() {
+    let mut errors = 0;
     for seed in 0..1000 {
         let mut random = SplitMix64::new(seed);
         let mut text = Vec::from_iter(if random.coin() { EXAMPLE } else { AS_HELM_RENDERS_IT }.chars());
@@ -105,6 +106,8 @@ fn a_damaged_file_gives_a_plan_or_a_line() {
             text.splice(to..to, random.coin().then_some(moved));
         }
         let error = plan_of(&String::from_iter(text)).err();
+        errors += u32::from(error.is_some());
         assert!(error.is_none_or(|error| error.starts_with("error: f, line ")), "seed {seed}");
     }
+    assert!(errors > 20, "{errors}");
 }
