@@ -34,6 +34,7 @@ const CRATE_FOLDERS: &[&str] = &[
     "tools/serve/",
     "tools/command/",
     "tools/schema/",
+    "tools/html/",
     "tools/console/",
     "tools/drill/",
     "tools/bench/",
