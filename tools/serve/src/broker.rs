@@ -95,7 +95,7 @@ pub struct BrokerArgs {
     check: bool,
     /// Log in JSON, one object a line
     #[arg(long)]
-    pub(crate) log_json: bool,
+    pub log_json: bool,
     /// Stop cleanly when standard input ends too, so that the broker does not outlive its parent process
     #[arg(long, hide = true)]
     stop_on_eof: bool,
