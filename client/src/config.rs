@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use quire_protocol::limits;
 
-use crate::clock::bounded;
 use crate::error::Error;
 use crate::retry::Backoff;
+use crate::time::clock::bounded;
 
 /// Closed streams that a broker may not have credited yet: QUIC raises the limit in steps of an eighth.
 const UNCREDITED_STREAMS_MAX: u32 = limits::STREAMS_MAX / 8;

@@ -15,13 +15,13 @@ use quire_protocol::{ErrorCode, Offset, PartitionIndex, Timestamp};
 
 use crate::client::Client;
 use crate::consumer::ConsumedRecord;
-use crate::deadline::Deadline;
 use crate::error::Error;
-use crate::leader_requests;
+use crate::lookup::leader_requests;
+use crate::lookup::position::Position;
 use crate::metadata::TopicMetadata;
-use crate::position::Position;
+use crate::retry::deadline::Deadline;
 use crate::retry::{Jitter, Retry};
-use crate::slow_warning::{self, LastError};
+use crate::telemetry::slow_warning::{self, LastError};
 
 /// The partitions that are searched for a key at once.
 const CONCURRENT_LOOKUPS: usize = 16;

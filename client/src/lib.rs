@@ -134,42 +134,26 @@
 mod admin;
 #[doc(hidden)]
 pub mod advice;
-mod alarm;
-mod answers;
-mod background;
 mod client;
-mod client_builder;
-mod clock;
 mod config;
 mod connection;
-mod connector;
 mod consumer;
-mod cooperation;
-mod deadline;
 mod error;
 #[cfg(test)]
 mod fixtures;
 mod group;
 mod keys;
-mod leader_requests;
-mod leadership;
+mod lookup;
 mod metadata;
-pub mod moment;
-mod offsets;
 mod pool;
-mod position;
 mod producer;
 mod profile;
 mod replay;
 mod retry;
 mod share;
-mod slow_warning;
-mod streams;
-mod topic_ids;
-mod topic_partitioner;
-mod traces;
+mod telemetry;
+mod time;
 mod transaction;
-mod warning_limit;
 
 /// Descriptions of principals, join tokens, and previews of changes to users and permissions.
 pub mod access {
@@ -223,9 +207,7 @@ pub use admin::{
     UndeletedTopic,
 };
 pub use admin::{GroupChange, GroupPause, LastReset, LiveReset, PendingGroupChange, PreviousOffset};
-pub use client::Client;
-pub use client_builder::ClientBuilder;
-pub use clock::now;
+pub use client::{Client, ClientBuilder};
 pub use config::{Address, Cipher, ClientConfig, DEFAULT_PORT, Transport};
 #[cfg(feature = "json")]
 pub use consumer::JsonError;
@@ -236,12 +218,12 @@ pub use consumer::{
 pub use error::{Error, ProfileError};
 pub use group::{Assignor, GroupConsumer, GroupConsumerBuilder, GroupLag, GroupPartition, RecordAcks};
 pub use keys::KeyReader;
+pub use lookup::offsets::{PartitionOffset, TimeRangeOffsets};
+pub use lookup::position::{InvalidPosition, Position};
 pub use metadata::TopicPartitioner;
-pub use offsets::{PartitionOffset, TimeRangeOffsets};
 pub use pool::{
     Attempt, DeadLetter, HandlerError, PoolError, PoolHandle, PoolStats, WorkerPool, WorkerPoolBuilder,
 };
-pub use position::{InvalidPosition, Position};
 #[doc(hidden)]
 pub use producer::simulated as simulation;
 pub use producer::{
@@ -254,6 +236,8 @@ pub use replay::{
 };
 pub use retry::Backoff;
 pub use share::{ShareGroupBuilder, ShareStart};
+pub use time::clock::now;
+pub use time::moment;
 pub use transaction::{
     Transaction, TransactionError, TransactionalProducer, TransactionalProducerBuilder, TransformError,
 };

@@ -25,8 +25,8 @@ use super::{Admin, TopicDescription, unexpected_response};
 use crate::error::Error;
 use crate::group::coordinator::{Coordinator, wrong_response_error};
 use crate::group::{encode_offset, membership};
+use crate::lookup::offsets::OffsetError;
 use crate::metadata::TopicMetadata;
-use crate::offsets::OffsetError;
 
 /// How long a request is retried while the coordinator moves or is unreachable.
 const COORDINATOR_RETRY_TIME: Duration = Duration::from_secs(10);

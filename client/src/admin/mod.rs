@@ -81,8 +81,8 @@ pub use groups::{
 use crate::client::Client;
 use crate::connection::{Connection, broker_error};
 use crate::error::Error;
-use crate::offsets::{self, PartitionOffset};
-use crate::position::Position;
+use crate::lookup::offsets::{self, PartitionOffset};
+use crate::lookup::position::Position;
 
 /// A topic to be created.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -10,9 +10,9 @@ use quire_protocol::{Offset, PartitionIndex};
 
 use super::{Admin, unexpected_response};
 use crate::error::Error;
+use crate::lookup::offsets::PARTITIONS_PER_REQUEST;
+use crate::lookup::position::Position;
 use crate::metadata::TopicMetadata;
-use crate::offsets::PARTITIONS_PER_REQUEST;
-use crate::position::Position;
 
 /// A transaction that has records in a partition, and is neither committed nor aborted there yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -9,7 +9,7 @@ use tokio::runtime::Handle;
 use super::{BrokerLink, Brokers, Connection};
 use crate::config::Address;
 use crate::error::Error;
-use crate::warning_limit::WarningLimit;
+use crate::telemetry::warning_limit::WarningLimit;
 
 /// The other connections of the same client.
 #[derive(Debug)]

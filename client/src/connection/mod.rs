@@ -3,11 +3,14 @@
 //! Each [`BrokerLink`] has a circuit breaker: during the backoff after a failed attempt, callers get the last error
 //! at once.
 
+pub(crate) mod answers;
 mod borrowed;
+pub(crate) mod connector;
 mod fallback;
 pub(crate) mod health;
 mod renewal;
 mod staggered;
+pub(crate) mod streams;
 pub(crate) mod throttle;
 
 use std::collections::HashMap;
@@ -28,11 +31,11 @@ use tokio::time::timeout;
 
 use crate::advice;
 use crate::config::{Address, ClientConfig, Transport};
-use crate::connector::{ConnectError, ConnectionInfo, Connector};
+use crate::connection::connector::{ConnectError, ConnectionInfo, Connector};
+use crate::connection::streams::{StreamPermit, StreamPool};
 use crate::error::Error;
 use crate::profile::Profile;
 use crate::retry::{Jitter, Retry};
-use crate::streams::{StreamPermit, StreamPool};
 use borrowed::{Lender, ProgramConnections};
 use throttle::{HeldUntil, InFlightLimit};
 

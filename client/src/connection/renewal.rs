@@ -10,9 +10,9 @@ use quire_protocol::rpc::control::{self, HelloResponse, request, response};
 use tokio::sync::oneshot;
 
 use super::Connection;
-use crate::clock;
 use crate::config::ClientConfig;
-use crate::connector::Connector;
+use crate::connection::connector::Connector;
+use crate::time::clock;
 
 /// Short, because an operator who rotates the authority waits for it.
 const RENEWAL_CHECK_INTERVAL: Duration = Duration::from_secs(60);

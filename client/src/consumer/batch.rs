@@ -10,9 +10,9 @@ use quire_protocol::stream::Start;
 use quire_protocol::{ErrorCode, Offset, PartitionIndex};
 
 use crate::error::Error;
-use crate::offsets::{self, RetryLimits};
-use crate::position::Position;
-use crate::topic_ids::find_id;
+use crate::lookup::offsets::{self, RetryLimits};
+use crate::lookup::position::Position;
+use crate::metadata::topic_ids::find_id;
 
 use super::{ConsumeError, ConsumedRecord, Consumer};
 

@@ -10,12 +10,12 @@ use quire_protocol::{CollectBTree, Offset, PartitionIndex, TimeRange, Timestamp,
 use tokio::task::JoinSet;
 
 use crate::client::Client;
-use crate::clock;
+use crate::connection::streams;
+use crate::lookup::offsets::{self, FoundOffset, Lookup, OffsetError, RetryLimits};
+use crate::lookup::position::Position;
 use crate::metadata::TopicMetadata;
-use crate::moment;
-use crate::offsets::{self, FoundOffset, Lookup, OffsetError, RetryLimits};
-use crate::position::Position;
-use crate::streams;
+use crate::time::clock;
+use crate::time::moment;
 
 use super::buffer::FetchBuffers;
 use super::cursor::{Cursor, StopBound};
@@ -562,7 +562,7 @@ impl Consumer {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::offsets::LookupDetails;
+    use crate::lookup::offsets::LookupDetails;
 
     fn test_options(until: Option<Position>, follow: bool) -> ConsumerOptions {
         ConsumerOptions {

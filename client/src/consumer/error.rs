@@ -6,9 +6,9 @@ use std::time::Duration;
 use quire_protocol::{ErrorCode, LeaderEpoch, Offset, PartitionIndex, Timestamp};
 
 use crate::error::Error;
+use crate::lookup::offsets::OffsetError;
 use crate::metadata::TopicMetadata;
-use crate::moment;
-use crate::offsets::OffsetError;
+use crate::time::moment;
 
 use super::RecordPosition;
 

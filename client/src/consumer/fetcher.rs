@@ -11,16 +11,16 @@ use quire_protocol::{BrokerId, ErrorCode, Offset, PartitionIndex};
 use quire_transport::SendStream;
 use tokio::time::{sleep_until, timeout};
 
-use crate::answers::{self, Refused, ResponseStream};
 use crate::client::Client;
 use crate::connection::Connection;
+use crate::connection::answers::{self, Refused, ResponseStream};
+use crate::connection::streams::StreamPermit;
 use crate::error::Error;
-use crate::leadership;
+use crate::lookup::leadership;
 use crate::metadata::{Racks, TopicMetadata};
 use crate::retry::{Jitter, Retry};
-use crate::slow_warning::{Outage, WARNING_INTERVAL};
-use crate::streams::StreamPermit;
-use crate::warning_limit::RETRIES_TARGET;
+use crate::telemetry::slow_warning::{Outage, WARNING_INTERVAL};
+use crate::telemetry::warning_limit::RETRIES_TARGET;
 
 use super::ConsumeError;
 use super::buffer::{FetchBuffers, FetchStatus, Generation};

@@ -9,7 +9,7 @@ use quire_protocol::stream::Diverging;
 use quire_protocol::transaction::AbortedTransaction;
 use quire_protocol::{Offset, limits};
 
-use crate::answers::ReceiveBuffer;
+use crate::connection::answers::ReceiveBuffer;
 
 use super::history::{EpochHistory, ReadPosition};
 

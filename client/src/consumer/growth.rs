@@ -13,9 +13,9 @@ use tokio::time::sleep;
 
 use crate::client::Client;
 use crate::error::Error;
+use crate::lookup::offsets::{self, OffsetError};
+use crate::lookup::position::Position;
 use crate::metadata::TopicMetadata;
-use crate::offsets::{self, OffsetError};
-use crate::position::Position;
 
 use super::builder::ReadPlan;
 use super::cursor::StopBound;

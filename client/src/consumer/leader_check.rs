@@ -8,9 +8,9 @@ use quire_protocol::backoff::ExponentialBackoff;
 use tokio::time::timeout;
 
 use super::near;
-use crate::alarm::Alarm;
 use crate::error::Error;
 use crate::metadata::{Racks, TopicMetadata};
+use crate::time::alarm::Alarm;
 
 /// After this long without data, other brokers are asked for the leader: an isolated leader still claims to
 /// lead, and a frozen one sends nothing.

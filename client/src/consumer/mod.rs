@@ -62,9 +62,9 @@ use quire_protocol::{BrokerId, Offset, PartitionIndex};
 use tokio::task::JoinSet;
 
 use crate::client::Client;
-use crate::cooperation::TimeSlice;
-use crate::offsets::{self, RetryLimits};
-use crate::position::Position;
+use crate::lookup::offsets::{self, RetryLimits};
+use crate::lookup::position::Position;
+use crate::time::cooperation::TimeSlice;
 
 use batch::CatchUpGoals;
 use buffer::{FetchBuffers, FetchStatus, TakeResult};

@@ -10,8 +10,8 @@ use quire_protocol::retry::{self, RetryMark};
 use quire_protocol::{Offset, PartitionIndex, Timestamp, TopicId};
 use tracing::Span;
 
-use crate::topic_ids::find_id;
-use crate::traces;
+use crate::metadata::topic_ids::find_id;
+use crate::telemetry::traces;
 
 /// A record as it was read, sharing the memory it was received into.
 #[derive(Debug, Clone, PartialEq, Eq)]

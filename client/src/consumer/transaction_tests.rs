@@ -10,7 +10,7 @@ use quire_protocol::{ProducerEpoch, ProducerId, Sequence, Timestamp};
 use super::cursor::StopBound;
 use super::frames::{ABORTED_MAX, FrameReader, Slice};
 use super::*;
-use crate::answers::ReceiveBuffer;
+use crate::connection::answers::ReceiveBuffer;
 use crate::fixtures::{seal_batch, test_partition};
 
 #[derive(Debug, Clone, Copy)]

@@ -10,8 +10,8 @@ use tokio::time::timeout;
 
 use crate::consumer::PartitionProgress;
 use crate::error::Error;
-use crate::offsets::{self, OffsetError};
-use crate::position::Position;
+use crate::lookup::offsets::{self, OffsetError};
+use crate::lookup::position::Position;
 
 use super::coordinator::Coordinator;
 use super::preparing::{CommittedOffsets, fetch_committed};

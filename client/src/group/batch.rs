@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 use quire_protocol::{Offset, TopicPartition};
 use tokio::time::Sleep;
 
-use crate::clock::bounded;
 use crate::consumer::{ConsumeError, ConsumedRecord};
+use crate::time::clock::bounded;
 
 use super::task::Event;
 use super::{FetchedRecord, GroupConsumer};

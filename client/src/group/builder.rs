@@ -11,15 +11,15 @@ use quire_protocol::{Offset, TopicPartition};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
-use crate::background::watch_runtime;
 use crate::client::Client;
+use crate::client::background::watch_runtime;
+use crate::connection::streams::consume_streams_max;
 use crate::consumer::{
     AssignedPartitions, ConsumeError, ConsumerBuilder, ConsumerOptions, PartitionProgress, ReadOptions,
 };
-use crate::cooperation::TimeSlice;
-use crate::position::Position;
+use crate::lookup::position::Position;
 use crate::retry::{Jitter, with_retries};
-use crate::streams::consume_streams_max;
+use crate::time::cooperation::TimeSlice;
 
 use super::coordinator::Coordinator;
 use super::held::HeldRecords;

@@ -12,10 +12,10 @@ use tokio::time::sleep_until;
 
 use crate::client::Client;
 use crate::connection::Connection;
-use crate::deadline::Deadline;
 use crate::error::Error;
+use crate::retry::deadline::Deadline;
 use crate::retry::{Jitter, Retry};
-use crate::slow_warning;
+use crate::telemetry::slow_warning;
 
 /// The client's handle for sending requests to one coordinator.
 #[derive(Debug)]

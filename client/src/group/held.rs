@@ -16,8 +16,8 @@ use quire_protocol::{Offset, TopicPartition};
 
 use super::commits::Offsets;
 use crate::consumer::{ConsumeError, ConsumedRecord, ReadPosition, RecordPosition};
-use crate::topic_ids::register_name;
-use crate::warning_limit::WarningLimit;
+use crate::metadata::topic_ids::register_name;
+use crate::telemetry::warning_limit::WarningLimit;
 
 /// A record that exists for this long is probably stored, not being processed.
 const STALL_WARNING_TIME: Duration = Duration::from_secs(300);

@@ -8,7 +8,7 @@ use tokio::time::sleep;
 
 use crate::client::Client;
 use crate::error::Error;
-use crate::slow_warning::WARNING_INTERVAL;
+use crate::telemetry::slow_warning::WARNING_INTERVAL;
 
 use super::membership::Settings;
 

@@ -6,7 +6,7 @@
 //!                                              ▲                                            │
 //!                                              └──────── released, taken, commit ◄──────────┘
 //! ```
-//! The task runs on the client's [heartbeat thread](crate::background). Records do not pass it.
+//! The task runs on the client's [heartbeat thread](crate::client::background). Records do not pass it.
 
 mod acks;
 mod backlog;
@@ -50,10 +50,10 @@ use quire_protocol::{CollectBTree, Offset, PartitionIndex, TopicPartition};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Sleep;
 
-use crate::background::finish_before_exit;
+use crate::client::background::finish_before_exit;
 use crate::consumer::{AssignedPartitions, ConsumeError, ConsumedRecord, ReadPosition};
-use crate::cooperation::TimeSlice;
 use crate::error::Error;
+use crate::time::cooperation::TimeSlice;
 
 use batch::OpenBatch;
 use builder::{RebalanceListener, group_partition};

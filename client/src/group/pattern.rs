@@ -10,7 +10,7 @@ use quire_protocol::{dead_letter, retry, sent_letters};
 
 use crate::client::Client;
 use crate::error::Error;
-use crate::warning_limit::WarningLimit;
+use crate::telemetry::warning_limit::WarningLimit;
 
 /// The time between two matches, and so the delay before a new topic is read.
 const MATCH_INTERVAL: Duration = Duration::from_secs(3);

@@ -20,10 +20,10 @@ use tokio::task::JoinSet;
 use crate::client::Client;
 use crate::consumer::{PartitionToRead, ReadPosition};
 use crate::error::Error;
+use crate::lookup::offsets::{self, FoundOffset, OffsetError, RetryLimits};
+use crate::lookup::position::Position;
 use crate::metadata::TopicMetadata;
-use crate::moment;
-use crate::offsets::{self, FoundOffset, OffsetError, RetryLimits};
-use crate::position::Position;
+use crate::time::moment;
 
 use super::coordinator::{Coordinator, wrong_response_error};
 use super::membership::{self, Incarnation, Partitions};

@@ -22,8 +22,8 @@ use tokio::task::JoinSet;
 
 use crate::consumer::{ConsumeError, ConsumerOptions, ReadPlan, StopBound};
 use crate::error::Error;
+use crate::lookup::position::Position;
 use crate::metadata::TopicMetadata;
-use crate::position::Position;
 
 use super::GroupConsumer;
 use super::coordinator::Coordinator;

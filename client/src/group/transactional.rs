@@ -15,7 +15,7 @@ use crate::connection::broker_error;
 use crate::consumer::{ConsumeError, ConsumedRecord};
 use crate::error::Error;
 use crate::retry::{Jitter, Retry};
-use crate::slow_warning::Outage;
+use crate::telemetry::slow_warning::Outage;
 
 use super::batch::OpenBatch;
 use super::commits::Offsets;

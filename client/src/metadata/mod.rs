@@ -1,6 +1,7 @@
 //! The metadata cache: topic ids, partitions and leaders, refreshed when they are old or prove stale.
 
 mod partitioner;
+pub(crate) mod topic_ids;
 
 pub use partitioner::TopicPartitioner;
 
@@ -19,7 +20,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::connection::{BrokerChoice, Brokers, Connection, broker_error};
 use crate::error::Error;
-use crate::topic_ids::register_name;
+use crate::metadata::topic_ids::register_name;
 
 /// How long a second broker may take to confirm that a topic was deleted or re-created.
 const DELETION_CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);

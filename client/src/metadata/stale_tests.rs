@@ -15,7 +15,7 @@ use super::tests::described;
 use super::*;
 use crate::client::Client;
 use crate::config::{Address, ClientConfig};
-use crate::connector::Connector;
+use crate::connection::connector::Connector;
 use crate::profile::Profile;
 
 /// Each broker's response: a topic id, `Some(None)` for an unknown topic, or `None` for no response.

@@ -48,7 +48,7 @@ impl Attempt {
             topic: topic.into(),
             partition: PartitionIndex(0),
             offset: Offset(0),
-            timestamp: timestamp.unwrap_or_else(crate::clock::now),
+            timestamp: timestamp.unwrap_or_else(crate::time::clock::now),
             key,
             value,
             headers,

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::warning_limit::WarningLimit;
+use crate::telemetry::warning_limit::WarningLimit;
 
 /// The time between two checks of the workers.
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(1);

@@ -16,7 +16,7 @@ use super::{PoolHandle, record_bytes};
 use crate::client::Client;
 use crate::consumer::ConsumedRecord;
 use crate::error::Error;
-use crate::warning_limit::WarningLimit;
+use crate::telemetry::warning_limit::WarningLimit;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 /// A request takes further records while it has fewer bytes.
@@ -173,7 +173,8 @@ impl DeadLetterWriter {
                 error: error.clone(),
                 reply,
             });
-            let result = replied.await.unwrap_or_else(|_| Err(crate::background::runtime_ended_error()));
+            let result =
+                replied.await.unwrap_or_else(|_| Err(crate::client::background::runtime_ended_error()));
 
             // The first append to a new topic fails while its leader opens the log.
             let is_reported = std::mem::replace(&mut has_failed, true);

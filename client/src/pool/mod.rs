@@ -42,7 +42,7 @@ use tokio::task::JoinHandle;
 use crate::consumer::{ConsumeError, ConsumedRecord};
 use crate::error::Error;
 use crate::producer::SendError;
-use crate::warning_limit::WarningLimit;
+use crate::telemetry::warning_limit::WarningLimit;
 
 /// A member of a group that runs a handler for each record. Created by
 /// [`GroupConsumerBuilder::workers`](crate::GroupConsumerBuilder::workers), which this page describes, or by a

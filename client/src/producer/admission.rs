@@ -14,7 +14,7 @@ use crate::client::Client;
 use crate::error::Error;
 use crate::metadata::TopicMetadata;
 use crate::retry::{Jitter, Retry};
-use crate::slow_warning::{self, LastError};
+use crate::telemetry::slow_warning::{self, LastError};
 
 /// The longest wait for a lookup that is not retried.
 const SINGLE_LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);

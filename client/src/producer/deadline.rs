@@ -38,7 +38,7 @@ impl Producer {
         record: Record,
         timeout: Duration,
     ) -> Result<RecordMetadata, SendError> {
-        let (shared, deadline) = (&self.shared, Instant::now() + crate::clock::bounded(timeout));
+        let (shared, deadline) = (&self.shared, Instant::now() + crate::time::clock::bounded(timeout));
         shared.client.start_probing();
         let enqueuing = async {
             while shared.client.outage().is_some() {

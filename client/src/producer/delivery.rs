@@ -14,7 +14,7 @@ use tracing::Span;
 
 use super::SendError;
 use super::caller::Callers;
-use crate::traces;
+use crate::telemetry::traces;
 
 /// Where a record was appended, and how safe it is.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -63,8 +63,8 @@ use crate::connection::throttle::HeldUntil;
 use crate::error::Error;
 use crate::metadata::TopicMetadata;
 use crate::retry::{Jitter, Retry};
-use crate::slow_warning::LastError;
-use crate::traces::{self, Injector};
+use crate::telemetry::slow_warning::LastError;
+use crate::telemetry::traces::{self, Injector};
 use accumulator::{Accumulator, BatchPolicy, OpenBatch};
 use admission::{Backpressure, look_up_topic};
 use conditional::{ConditionalAppends, IdLanes};
@@ -179,7 +179,7 @@ impl ProducerBuilder {
     /// While the partition's leader holds the client back because of a quota, the time starts again, except for [`Producer::send_if`].
     #[must_use]
     pub fn delivery_timeout(mut self, timeout: Duration) -> ProducerBuilder {
-        self.options.delivery_timeout = crate::clock::bounded(timeout);
+        self.options.delivery_timeout = crate::time::clock::bounded(timeout);
         self
     }
 
@@ -626,7 +626,7 @@ impl ProducerInner {
         let memory = permit.num_permits();
         let (queue, mut accumulator) = topic.lock_queue(choice, memory);
         // The clock is read under the lock, so that timestamps follow the order of the records.
-        let timestamp = crate::clock::now();
+        let timestamp = crate::time::clock::now();
         accumulator.seal_if_old(timestamp, called_at);
         let appended =
             accumulator.append(record, memory, timestamp, || called_at.unwrap_or_else(Instant::now))?;

@@ -19,8 +19,8 @@ use super::partitioner::{PartitionChoice, Partitioner};
 use super::{Producer, ProducerInner, RecordMetadata, SendError, accumulator, admission};
 use crate::error::Error;
 use crate::metadata::TopicMetadata;
-use crate::slow_warning::LastError;
-use crate::traces;
+use crate::telemetry::slow_warning::LastError;
+use crate::telemetry::traces;
 
 type Outcome = Result<RecordMetadata, SendIfError>;
 
@@ -162,7 +162,7 @@ impl ProducerInner {
 
 impl ConditionalSend {
     async fn deliver(&self) -> Outcome {
-        let now = crate::clock::now();
+        let now = crate::time::clock::now();
         let bytes = self.encode(now)?;
         let mut topic = self.look_up().await?;
         loop {

@@ -21,8 +21,8 @@ use super::send_if::is_metadata_outdated;
 use super::{Caller, Producer, ProducerInner, RecordMetadata, SendError, accumulator, admission};
 use crate::error::Error;
 use crate::metadata::TopicMetadata;
-use crate::slow_warning::LastError;
-use crate::traces;
+use crate::telemetry::slow_warning::LastError;
+use crate::telemetry::traces;
 
 /// Where the only record with an id is.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -109,7 +109,7 @@ impl Producer {
         timeout: Duration,
     ) -> Result<SentOnce, SendError> {
         let id = Bytes::copy_from_slice(id.as_ref());
-        let time = CallTime { called_at: Instant::now(), timeout: crate::clock::bounded(timeout) };
+        let time = CallTime { called_at: Instant::now(), timeout: crate::time::clock::bounded(timeout) };
         match self.shared.enqueue_once(topic, id.clone(), record.clone(), time, None).await?.await {
             // The failed attempt has refreshed the metadata.
             Err(error) if is_metadata_outdated(&error) => {
@@ -148,7 +148,7 @@ impl ProducerInner {
     ) -> Result<OnceDelivery, SendError> {
         let running = self.conditional.start();
         let mut record = record.without_header(ID_HEADER).with_header(ID_HEADER, id.clone());
-        record.timestamp.get_or_insert_with(crate::clock::now);
+        record.timestamp.get_or_insert_with(crate::time::clock::now);
         let span = self.options.injector.as_ref().map(|injector| injector.send_span(topic, &mut record));
         let memory = accumulator::record_bytes_max(&record);
 

@@ -29,17 +29,17 @@ use super::pipeline::{AcceptedStream, Action, Input, Pipeline, ReadyBatch};
 use super::sequences::ProducerClaim;
 use super::stats::ProducerCounters;
 use super::transactional::TransactionalIdentity;
-use crate::alarm::Alarm;
-use crate::answers::{self, Refused, ResponseStream};
 use crate::client::Client;
 use crate::connection::Connection;
+use crate::connection::answers::{self, Refused, ResponseStream};
+use crate::connection::streams::{PendingRelease, StreamPermit};
 use crate::connection::throttle::HeldUntil;
 use crate::error::Error;
-use crate::leadership;
+use crate::lookup::leadership;
 use crate::metadata::TopicMetadata;
-use crate::slow_warning::WARNING_INTERVAL;
-use crate::streams::{PendingRelease, StreamPermit};
-use crate::warning_limit::RETRIES_TARGET;
+use crate::telemetry::slow_warning::WARNING_INTERVAL;
+use crate::telemetry::warning_limit::RETRIES_TARGET;
+use crate::time::alarm::Alarm;
 
 /// How long to wait for the broker to close its side of a finished stream.
 const STREAM_FINISH_TIMEOUT: Duration = Duration::from_secs(5);

@@ -30,7 +30,7 @@ use quire_protocol::{Offset, PartitionIndex, Timestamp, limits};
 
 use crate::client::Client;
 use crate::consumer::{ConsumeError, ConsumedRecord, Consumer, ConsumerBuilder};
-use crate::position::Position;
+use crate::lookup::position::Position;
 
 use filter::{Filter, Predicate};
 use player::Player;

@@ -7,9 +7,8 @@ use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-use crate::background::watch_runtime_and_finish;
 use crate::client::Client;
-use crate::clock::bounded;
+use crate::client::background::watch_runtime_and_finish;
 use crate::consumer::ConsumeError;
 use crate::error::Error;
 use crate::group::membership::{Membership, Settings};
@@ -18,6 +17,7 @@ use crate::pool::{
     Attempt, HandlerError, JobFactory, PoolError, PoolHandle, PoolStats, WorkerPool, job_factory,
 };
 use crate::retry::{Backoff, Jitter, with_retries};
+use crate::time::clock::bounded;
 
 use super::driver::{Driver, Workers};
 use super::member::{FirstJoin, Member};

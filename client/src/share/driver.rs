@@ -18,15 +18,15 @@ use tokio::sync::oneshot;
 use tokio::task::{self, AbortHandle, JoinError, JoinSet};
 use tokio::time::Sleep;
 
-use crate::background::runtime_ended_error;
 use crate::client::Client;
+use crate::client::background::runtime_ended_error;
 use crate::connection::broker_error;
 use crate::consumer::ConsumeError;
 use crate::error::Error;
 use crate::group::membership::{Partitions, SESSION_DEFAULT};
 use crate::pool::{JobEnd, JobFactory, JobRecords, NextStep, PoolError, PoolHandle, PoolStats};
-use crate::slow_warning::WARNING_INTERVAL;
-use crate::warning_limit::WarningLimit;
+use crate::telemetry::slow_warning::WARNING_INTERVAL;
+use crate::telemetry::warning_limit::WarningLimit;
 
 use super::decoder::Decoder;
 use super::leaders::{Leaders, find_leaders, forgive_retry_topic};

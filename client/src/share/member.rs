@@ -21,8 +21,8 @@ use crate::group::coordinator::Coordinator;
 use crate::group::heartbeats::HeartbeatSender;
 use crate::group::membership::{Action, Input, Membership, Partitions};
 use crate::pool::PoolHandle;
-use crate::slow_warning::WARNING_INTERVAL;
-use crate::warning_limit::WarningLimit;
+use crate::telemetry::slow_warning::WARNING_INTERVAL;
+use crate::telemetry::warning_limit::WarningLimit;
 
 /// The handle of the task.
 pub(super) struct Member {

@@ -5,8 +5,8 @@
 //!  leaders ◄─ fetches, acknowledgements ─ links ◄───────┤
 //!                                                   scheduler, with the locked records
 //! ```
-//! Only the workers run on the program's runtime. Everything else runs on the [heartbeat thread](crate::background), so a handler that
-//! blocks its thread keeps its lock.
+//! Only the workers run on the program's runtime. Everything else runs on the [heartbeat thread](crate::client::background), so a
+//! handler that blocks its thread keeps its lock.
 
 mod builder;
 mod decoder;

@@ -123,7 +123,7 @@ impl TransactionalProducerBuilder {
     /// of its partitions wait that long, unless the producer restarts. Default 60 s.
     #[must_use]
     pub fn timeout(mut self, timeout: Duration) -> TransactionalProducerBuilder {
-        self.timeout = crate::clock::bounded(timeout);
+        self.timeout = crate::time::clock::bounded(timeout);
         self
     }
 

@@ -8,12 +8,12 @@ use quire_protocol::rpc::control::{self, request, response};
 use quire_protocol::{ErrorCode, ProducerEpoch, ProducerId};
 
 use crate::client::Client;
-use crate::deadline::Deadline;
 use crate::error::Error;
 use crate::group::coordinator::{Coordinator, wrong_response_error};
 use crate::producer::{Producer, ProducerBuilder, TransactionalIdentity};
+use crate::retry::deadline::Deadline;
 use crate::retry::{Jitter, Retry};
-use crate::slow_warning::Outage;
+use crate::telemetry::slow_warning::Outage;
 
 /// A producer that holds its transactional id. A background abort shares it.
 #[derive(Debug)]

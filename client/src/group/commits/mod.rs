@@ -10,7 +10,7 @@ use tokio::sync::oneshot;
 use super::membership::{Incarnation, Membership};
 use crate::consumer::{PartitionToRead, ReadPosition};
 use crate::error::Error;
-use crate::warning_limit::{RETRIES_TARGET, WarningLimit};
+use crate::telemetry::warning_limit::{RETRIES_TARGET, WarningLimit};
 
 const BACKOFF: ExponentialBackoff =
     ExponentialBackoff { first: Duration::from_millis(50), longest: Duration::from_millis(1600) };

@@ -14,13 +14,13 @@ use quire_protocol::{CollectBTree, ErrorCode, TopicPartition};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep_until, timeout_at};
 
-use crate::background::runtime_ended_error;
+use crate::client::background::runtime_ended_error;
 use crate::connection::broker_error;
 use crate::consumer::{ConsumerMonitor, PartitionToRead, ReadPosition};
 use crate::error::Error;
-use crate::position::Position;
-use crate::slow_warning::{self, LastError};
-use crate::warning_limit::RETRIES_TARGET;
+use crate::lookup::position::Position;
+use crate::telemetry::slow_warning::{self, LastError};
+use crate::telemetry::warning_limit::RETRIES_TARGET;
 
 use super::commits::{CommitQueue, CommitWaiter, CompletedWaiter, Offsets, Refused};
 use super::coordinator::{Coordinator, wrong_response_error};

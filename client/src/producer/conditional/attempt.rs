@@ -14,16 +14,16 @@ use quire_protocol::{ErrorCode, Offset, PartitionIndex};
 use quire_transport::SendStream;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use crate::answers::{self, Refused, ResponseStream};
 use crate::client::Client;
 use crate::connection::Connection;
+use crate::connection::answers::{self, Refused, ResponseStream};
+use crate::connection::streams::StreamPermit;
 use crate::error::Error;
-use crate::leader_requests;
+use crate::lookup::leader_requests;
 use crate::metadata::TopicMetadata;
 use crate::producer::error::SendError;
 use crate::producer::ids::request_producer_id;
-use crate::slow_warning::WARNING_INTERVAL;
-use crate::streams::StreamPermit;
+use crate::telemetry::slow_warning::WARNING_INTERVAL;
 
 use super::machine::{Action, Input};
 use super::{Condition, ConditionalAppends, SendIfError};

@@ -6,7 +6,7 @@ use quire_protocol::condition::AppendCondition;
 use quire_protocol::{Offset, PartitionIndex};
 
 use crate::error::Error;
-use crate::leader_requests::check_key_len;
+use crate::lookup::leader_requests::check_key_len;
 
 /// The state that a partition must have for [`Producer::send_if`](crate::Producer::send_if) to append.
 #[derive(Debug, Clone, PartialEq, Eq)]

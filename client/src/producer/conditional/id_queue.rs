@@ -24,7 +24,7 @@ use crate::error::Error;
 use crate::producer::caller::Callers;
 use crate::producer::worker::DeliveryState;
 use crate::producer::{SendError, SentOnce};
-use crate::traces;
+use crate::telemetry::traces;
 
 /// A search for expired calls visits all of them, so it runs at most this often.
 const EXPIRY_INTERVAL_MIN: Duration = Duration::from_millis(10);

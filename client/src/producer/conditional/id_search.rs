@@ -18,7 +18,7 @@ use super::id_queue::IdCall;
 use super::placement::{CONCURRENT_LOOKUPS, relied_on};
 use crate::client::Client;
 use crate::error::Error;
-use crate::leader_requests;
+use crate::lookup::leader_requests;
 use crate::metadata::TopicMetadata;
 
 /// The hash that places a record without a key by its id. No setting changes it.

@@ -25,14 +25,14 @@ use super::id_search::IdSearch;
 use super::machine::{LEADERLESS_PAUSE_MAX, is_leader_change, is_replica_gone};
 use super::pool::PARTITIONS_MAX;
 use crate::error::Error;
-use crate::leader_requests;
+use crate::lookup::leader_requests;
 use crate::metadata::TopicMetadata;
 use crate::producer::delivery::BatchCompletion;
 use crate::producer::error::proves_not_appended;
 use crate::producer::ids::request_producer_id;
 use crate::producer::{ProducerInner, SendError, SentOnce};
 use crate::retry::Jitter;
-use crate::slow_warning::Outage;
+use crate::telemetry::slow_warning::Outage;
 
 /// One producer's lanes, by partition and by the partition count with which their records were placed.
 #[derive(Debug, Default)]

@@ -20,13 +20,13 @@ use quire_protocol::dead_letter::ERROR_BYTES_MAX;
 use quire_protocol::rpc::control::{ShareSessionRequest, ShareSettings};
 use quire_protocol::{BrokerId, Offset, TopicPartition};
 
-use crate::clock::bounded;
 use crate::consumer::{ConsumedRecord, RecordPosition};
 use crate::group::LEAVE_TIMEOUT;
 use crate::pool::{
     HandlerError, JOB_RECORDS_MAX, JOB_TIME_TARGET, JobRecords, JobReport, NextStep, record_bytes,
 };
 use crate::retry::{Backoff, Jitter};
+use crate::time::clock::bounded;
 
 use super::decoder::{AcquiredPartition, Delivery};
 use fetches::RecentRecords;

@@ -11,7 +11,7 @@ use crate::config::ClientConfig;
 use crate::error::{Error, ProfileError};
 use crate::profile::Profile;
 use crate::retry::Jitter;
-use crate::slow_warning::{self, LastError};
+use crate::telemetry::slow_warning::{self, LastError};
 
 /// The settings for connecting. Created by [`Client::builder`].
 #[derive(Debug, Clone, Default)]

@@ -8,8 +8,8 @@ use quire_protocol::rpc::control::{PrepareKeysRequest, request, response};
 
 use crate::client::Client;
 use crate::error::Error;
+use crate::lookup::offsets;
 use crate::metadata::{TopicMetadata, TopicPartitioner};
-use crate::offsets;
 
 const LOOKUP_TIME_MAX: Duration = Duration::from_secs(30);
 

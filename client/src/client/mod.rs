@@ -2,6 +2,11 @@
 //!
 //! Each of them adds the method that creates it (`Client::producer`, …) in its own module.
 
+pub(crate) mod background;
+mod builder;
+
+pub use builder::ClientBuilder;
+
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Instant;
@@ -11,17 +16,17 @@ use quire_protocol::BrokerId;
 use quire_protocol::sync::lock;
 use tokio::runtime::Handle;
 
-use crate::background::HeartbeatThread;
+use crate::client::background::HeartbeatThread;
 use crate::config::{ClientConfig, Transport};
 use crate::connection::Brokers;
+use crate::connection::connector::{ConnectionInfo, Connector};
 use crate::connection::health::HealthMonitor;
-use crate::connector::{ConnectionInfo, Connector};
 use crate::error::Error;
 use crate::metadata::Metadata;
 use crate::profile::Profile;
 use crate::retry::Backoff;
-use crate::slow_warning::{self, LastError};
-use crate::warning_limit::ClientWarnings;
+use crate::telemetry::slow_warning::{self, LastError};
+use crate::telemetry::warning_limit::ClientWarnings;
 
 /// A client of one cluster. Cheap to clone; clones share their connections.
 #[derive(Debug, Clone)]
@@ -171,7 +176,7 @@ impl Client {
         self.shared.discarded_records.fetch_add(records, Ordering::Relaxed);
         if let Some(suppressed) = self.warnings().discarded_records.allow(Instant::now()) {
             tracing::warn!(
-                target: crate::warning_limit::RETRIES_TARGET,
+                target: crate::telemetry::warning_limit::RETRIES_TARGET,
                 records,
                 suppressed,
                 "a producer was dropped with unacknowledged records, which may be lost; await its flush or close first"

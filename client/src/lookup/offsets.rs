@@ -16,11 +16,11 @@ use tokio::time::{sleep_until, timeout};
 use crate::client::Client;
 use crate::connection::broker_error;
 use crate::error::Error;
-use crate::leadership;
+use crate::lookup::leadership;
+use crate::lookup::position::Position;
 use crate::metadata::TopicMetadata;
-use crate::position::Position;
 use crate::retry::{Jitter, Retry};
-use crate::slow_warning::{self, LastError};
+use crate::telemetry::slow_warning::{self, LastError};
 
 /// The offset of a position in one partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use crate::clock::bounded;
 use crate::error::Error;
+use crate::time::clock::bounded;
 
 /// An attempt just before the deadline can still get the broker's response, which says more than a timeout.
 const ATTEMPT_TIME_MIN: Duration = Duration::from_secs(1);

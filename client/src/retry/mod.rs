@@ -1,14 +1,16 @@
 //! Exponential backoff with jitter, and a loop that retries with it.
 
+pub(crate) mod deadline;
+
 use std::hash::{BuildHasher, Hasher};
 use std::time::{Duration, Instant};
 
 use quire_protocol::backoff::ExponentialBackoff;
 use quire_protocol::rng::{Random, SplitMix64};
 
-use crate::clock::bounded;
 use crate::error::Error;
-use crate::slow_warning::{self, LastError};
+use crate::telemetry::slow_warning::{self, LastError};
+use crate::time::clock::bounded;
 
 /// Pauses between attempts.
 #[derive(Debug, Clone, Copy, PartialEq)]

@@ -3,7 +3,7 @@
 use quire_protocol::rpc::control;
 use quire_protocol::{Offset, Timestamp, quantity};
 
-use crate::moment;
+use crate::time::moment;
 
 /// A place in a partition from which, or up to which, records are read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -6,7 +6,7 @@ use quire_protocol::{ErrorCode, PartitionIndex, limits};
 
 use crate::client::Client;
 use crate::error::Error;
-use crate::leadership;
+use crate::lookup::leadership;
 use crate::metadata::TopicMetadata;
 
 /// Rejects a key that is too long for a lookup.
