@@ -9,12 +9,12 @@ use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use axum::Router;
 use axum::extract::{ConnectInfo, Request, State};
 use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::middleware::map_request;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use axum::{Json, Router};
 use quire_base::http::is_own_host;
 use quire_base::tasks::{blocking, spawn};
 use quire_engine::controller::image::Partition;
@@ -259,7 +259,9 @@ async fn list_topics(
 ) -> axum::response::Result<Response> {
     let context = Arc::clone(admin.context()?);
     admit(&context.settings, ends, &headers).await?;
-    Ok(blocking(move || Json(topic_views(&context)).into_response()).await)
+    let json =
+        blocking(move || serde_json::to_vec(&topic_views(&context)).expect("the map has string keys")).await;
+    Ok(([(header::CONTENT_TYPE, "application/json")], json).into_response())
 }
 
 fn topic_views(context: &Context) -> Vec<TopicView> {
