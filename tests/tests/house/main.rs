@@ -10,5 +10,6 @@ mod gate;
 mod generated;
 mod links;
 mod metrics;
+mod program_build;
 mod reference;
 mod tidy;
