@@ -15,7 +15,7 @@ use quire_protocol::sync::lock;
 use quire_protocol::{BrokerId, ErrorCode, LeaderEpoch, Offset, TopicPartition, limits};
 use tokio::sync::Notify;
 
-use crate::disk::health::{DiskHealth, MeanTime};
+use crate::disk_health::{DiskHealth, MeanTime};
 
 /// A stream that is further behind than this reads its frames from the logs (bytes).
 const RECENT_BYTES_MAX: usize = 256 * 1024;

@@ -15,7 +15,9 @@ use quire_protocol::stream::Acks;
 use quire_protocol::{BrokerId, Timestamp, TopicId};
 use tokio::sync::{OwnedSemaphorePermit, mpsc, watch};
 
-use crate::{PartitionHandle, ProduceReply, ProduceRequest};
+use crate::handle::PartitionHandle;
+use crate::request::ProduceRequest;
+use crate::request::reply::ProduceReply;
 
 /// An in-memory controller that never fails, with one image for all brokers.
 #[derive(Debug)]

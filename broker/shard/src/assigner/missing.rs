@@ -6,7 +6,7 @@ use std::sync::Arc;
 use quire_protocol::command;
 
 use crate::handle::SharedPartition;
-use crate::handle::lookup::Partitions;
+use crate::lookup::Partitions;
 
 /// Maximum topics named in one message.
 const LOGGED_TOPICS_MAX: usize = 5;

@@ -3,7 +3,6 @@
 //! Files are removed only after a grace period, and only for a committed record: the topic id's deletion, or
 //! a replica list without this broker. A directory or partition unknown to the metadata is left alone.
 
-pub(crate) mod assignment;
 pub(crate) mod image_change;
 pub(crate) mod missing;
 
@@ -26,13 +25,13 @@ use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::task::coop::consume_budget;
 
-use crate::Store;
-use crate::assigner::assignment::Assignment;
 use crate::assigner::image_change::AppliedImage;
-use crate::event_loop::event::Event;
-use crate::event_loop::router::{ShardSender, shard_of};
+use crate::assignment::Assignment;
+use crate::event::Event;
+use crate::event::router::{ShardSender, shard_of};
 use crate::handle::SharedPartition;
-use crate::handle::lookup::{PartitionMap, Partitions};
+use crate::lookup::{PartitionMap, Partitions};
+use crate::store::Store;
 
 /// Minimum time before a replica that moved away is removed.
 const REMOVAL_DELAY_MIN: Duration = Duration::from_millis(100);

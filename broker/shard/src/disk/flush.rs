@@ -14,13 +14,13 @@ use quire_protocol::{TopicPartition, limits};
 use quire_storage::JobKind;
 use tracing::Span;
 
-use crate::ShardMetrics;
-use crate::disk::health::DiskHealth;
 use crate::disk::journal_writer::JournalWriter;
-use crate::disk::task::{ScrubStep, Task, TaskDone};
 use crate::disk::task_queue;
-use crate::event_loop::event::Event;
-use crate::event_loop::router::DirectSender;
+use crate::disk_health::DiskHealth;
+use crate::event::Event;
+use crate::event::router::DirectSender;
+use crate::metrics::ShardMetrics;
+use crate::task::{ScrubStep, Task, TaskDone};
 
 /// The most threads that update key indexes.
 const INDEXERS_MAX: usize = 2;
@@ -104,7 +104,7 @@ impl Flushers {
             let metrics = metrics.clone();
             let health = health.clone();
             let thread = health.flusher_thread_index(number);
-            move |partition, task: Task| health.perform(thread, partition, task, &metrics)
+            move |partition, task: Task| perform_timed(&health, thread, partition, task, &metrics)
         })?;
         let mut journal = None;
         // A broker for tests saves threads, because many run in one process.
@@ -168,6 +168,26 @@ impl Flushers {
             }
         }
     }
+}
+
+/// Runs a task as [`DiskHealth::timed_io`] does, and records it if it is a sync.
+fn perform_timed(
+    health: &DiskHealth,
+    thread: usize,
+    partition: TopicPartition,
+    task: Task,
+    metrics: &ShardMetrics,
+) -> TaskDone {
+    let synced_bytes = match &task {
+        Task::Job(job) if job.kind() == JobKind::Sync => Some(job.synced_bytes()),
+        _ => None,
+    };
+    let began = Instant::now();
+    let done = health.timed_io(thread, partition, || task.perform(metrics));
+    if let Some(bytes) = synced_bytes {
+        health.record_sync(bytes, began.elapsed());
+    }
+    done
 }
 
 /// Starts `count` threads. `perform` builds each thread's task runner from its number.

@@ -9,12 +9,12 @@ use quire_base::threads;
 use quire_protocol::TopicPartition;
 use quire_storage::Job;
 
-use crate::ShardMetrics;
-use crate::disk::health::DiskHealth;
-use crate::disk::task::TaskDone;
 use crate::disk::task_queue;
-use crate::event_loop::event::Event;
-use crate::event_loop::router::DirectSender;
+use crate::disk_health::DiskHealth;
+use crate::event::Event;
+use crate::event::router::DirectSender;
+use crate::metrics::ShardMetrics;
+use crate::task::TaskDone;
 
 /// The journal's jobs from one round of a shard.
 struct Round {

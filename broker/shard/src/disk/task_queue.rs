@@ -9,7 +9,7 @@ use std::thread::{self, Thread};
 use quire_protocol::TopicId;
 use quire_protocol::sync::lock;
 
-use crate::disk::fair_queue::FairQueue;
+use crate::fair_queue::FairQueue;
 
 /// The queue closes when the last clone is dropped.
 pub(crate) type Sender<T> = Arc<SharedSender<T>>;

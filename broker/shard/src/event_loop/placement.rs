@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use quire_engine::Time;
 
-use super::event::Event;
-use crate::disk::task::TaskDone;
+use crate::event::Event;
+use crate::task::TaskDone;
 
 /// Copying more bytes than this takes longer than a change of threads.
 const BYTES_MAX: usize = 128 * 1024;

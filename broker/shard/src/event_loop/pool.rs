@@ -18,21 +18,22 @@ use quire_storage::disk::Disk;
 use quire_storage::{Journal, OpenSegments, SpaceFloor};
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 
-use crate::ShardMetrics;
 use crate::assigner::Assigner;
 use crate::disk::flush::{FlusherQueue, Flushers};
-use crate::disk::health::DiskHealth;
-use crate::event_loop::event::{Closed, Event, Outgoing};
-use crate::event_loop::router::{DirectSender, Router, ShardSender, TaskWaker};
+use crate::disk_health::DiskHealth;
+use crate::event::router::{DirectSender, Router, ShardSender, TaskWaker};
+use crate::event::{Closed, Event, Outgoing};
 use crate::event_loop::run::{self, EventLoop, Inbox, Outputs, SharedLoop};
 use crate::follower::credit::CreditPool;
-use crate::handle::lookup::Partitions;
+use crate::lookup::Partitions;
 use crate::maintenance::idle::CHECKPOINTS_PER_CHECK;
 use crate::maintenance::producer_memory::ProducerBudget;
 use crate::maintenance::recovery_budget::{RecoveryBacklog, RecoveryBudget};
 use crate::maintenance::scrubbing::ScrubOptions;
-use crate::partition::state::Limits;
-use crate::{Shard, Store};
+use crate::metrics::ShardMetrics;
+use crate::replica::limits::Limits;
+use crate::shard::Shard;
+use crate::store::Store;
 
 /// Settings for a broker's shards.
 #[derive(Debug, Clone)]

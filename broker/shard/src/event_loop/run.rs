@@ -21,14 +21,14 @@ use tokio::runtime::Handle;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, sleep};
 
-use super::event::{Event, Outgoing};
 use super::placement::{Placement, may_hold_network_thread};
-use super::router::DirectSender;
-use crate::Shard;
 use crate::disk::flush::FlusherQueue;
-use crate::disk::health::{DiskHealth, WriteBlocker};
-use crate::disk::task::Task;
-use crate::handle::request::Request;
+use crate::disk_health::{DiskHealth, WriteBlocker};
+use crate::event::router::DirectSender;
+use crate::event::{Event, Outgoing};
+use crate::request::Request;
+use crate::shard::Shard;
+use crate::task::Task;
 
 /// Shorter rounds are not recorded, because a busy shard has 100,000 of them in a second.
 const RECORDED_ROUND_TIME_MIN: Duration = Duration::from_millis(1);

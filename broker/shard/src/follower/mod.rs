@@ -24,12 +24,13 @@ use quire_protocol::replicate::{LeaderMessage, Progress};
 use quire_protocol::{BrokerId, LeaderEpoch, Offset, command};
 use quire_storage::{AppendErrorKind, AppendFramesErrorKind, CheckedFrame, JobEffects, Residency};
 
-use crate::assigner::assignment::Assignment;
-use crate::disk::task::Task;
-use crate::event_loop::event::FetchedFrames;
+use crate::assignment::Assignment;
+use crate::event::FetchedFrames;
 use crate::follower::credit::CreditWindow;
 use crate::follower::throttle::TokenBucket;
-use crate::partition::state::{Outbound, PartitionCore};
+use crate::replica::PartitionCore;
+use crate::replica::outbound::Outbound;
+use crate::task::Task;
 
 /// A partition that another broker leads.
 #[derive(Debug)]

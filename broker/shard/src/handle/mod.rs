@@ -1,9 +1,9 @@
 //! A partition as seen from outside its shard. Handles are cheap and never block the shard.
 
-pub(crate) mod lookup;
-pub(crate) mod reply;
-pub(crate) mod request;
+pub(crate) mod archived;
+pub(crate) mod repair;
 mod role;
+pub(crate) mod survey;
 
 use std::fmt;
 use std::io;
@@ -30,12 +30,12 @@ use quire_storage::{LogReader, ReadError};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::timeout;
 
-use crate::assigner::assignment::{Assignment, Election};
+use crate::assignment::{Assignment, Election};
 use crate::error::RequestError;
-use crate::handle::reply::{Reply, ReplyCollector};
-use crate::handle::request::{CopyRequest, ProduceRequest, Request};
-use crate::partition::repair::Holes;
-use crate::partition::salvage::LastSurvey;
+use crate::handle::repair::Holes;
+use crate::handle::survey::LastSurvey;
+use crate::request::reply::{Reply, ReplyCollector};
+use crate::request::{CopyRequest, ProduceRequest, Request};
 pub use role::PartitionRole;
 use role::RoleSources;
 

@@ -5,7 +5,7 @@
 
 use quire_protocol::{BrokerId, LeaderEpoch};
 
-use crate::assigner::assignment::Assignment;
+use crate::assignment::Assignment;
 
 /// This broker's current role in a partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

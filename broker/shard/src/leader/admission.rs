@@ -14,7 +14,7 @@ use quire_storage::NewBatch;
 use quire_storage::Residency;
 
 use crate::error::RequestError;
-use crate::partition::state::PartitionCore;
+use crate::replica::PartitionCore;
 
 /// Why a queued batch is not part of the next write.
 #[derive(Debug)]

@@ -13,12 +13,12 @@ use quire_storage::{AppendContext, AppendError, AppendErrorKind, NewBatch};
 
 use super::linger::{CommitGroup, Lingers};
 use super::{LeaderRole, QueuedBatch, has_stream_failed};
-use crate::disk::task::Task;
 use crate::error::RequestError;
 use crate::leader::admission::{self, NotAppended};
 use crate::leader::conditional::ConditionalBatch;
 use crate::leader::waiters::PendingReply;
-use crate::partition::state::PartitionCore;
+use crate::replica::PartitionCore;
+use crate::task::Task;
 
 impl LeaderRole {
     /// Returns whether the queued batches wait for a commit of their group.

@@ -24,13 +24,13 @@ use quire_protocol::condition::{AppendCondition, ConditionalAttempt, Conflict};
 use quire_protocol::{CollectBTree, Offset, limits};
 use quire_storage::{KeyLookupError, NewBatch, ReadError};
 
-use crate::disk::fair_queue::FairQueue;
-use crate::disk::task::Task;
 use crate::error::RequestError;
+use crate::fair_queue::FairQueue;
 use crate::handle::is_damage;
-use crate::leader::key_lookup::{IdOffsets, KeyLookup, KeyLookupDone, KeyOffsets, WaitingBatch, Written};
 use crate::leader::waiters::PendingReply;
-use crate::partition::state::PartitionCore;
+use crate::replica::PartitionCore;
+use crate::task::Task;
+use crate::task::key_lookup::{IdOffsets, KeyLookup, KeyLookupDone, KeyOffsets, WaitingBatch, Written};
 
 /// Maximum batches in one group. It bounds how long ordinary batches pause.
 pub(crate) const GROUP_BATCHES_MAX: usize = 64;

@@ -15,8 +15,8 @@ use quire_protocol::{
 use quire_storage::{AppendContext, AppendError, AppendErrorKind, LogReader, NewBatch};
 
 use crate::error::{RequestError, Result};
-use crate::handle::request::{CopyContent, CopyReply, CopyRequest, Permit};
-use crate::partition::state::PartitionCore;
+use crate::replica::PartitionCore;
+use crate::request::{CopyContent, CopyReply, CopyRequest, Permit};
 
 /// The request of a mirror that is not in the log yet.
 #[derive(Debug, Default)]

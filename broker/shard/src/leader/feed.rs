@@ -15,8 +15,9 @@ use quire_protocol::{ErrorCode, LeaderEpoch, Offset, TopicPartition, limits};
 use quire_storage::{LogReader, ReadError, Residency, Slice};
 use rustc_hash::FxHashMap;
 
-use crate::link::RecentFrames;
-use crate::{Downlink, Event, ForFollower, PartitionHandle, SlotMessage, SlotProgress};
+use crate::event::{Event, SlotProgress};
+use crate::handle::PartitionHandle;
+use crate::link::{Downlink, ForFollower, RecentFrames, SlotMessage};
 
 /// Operators select these log lines by this name.
 const LOG_TARGET: &str = "quire_broker::replication::feed";

@@ -6,10 +6,8 @@
 //! A leader announces two changes to itself: its broker's stop, and its proposal to elect a follower with a longer log.
 
 use quire_engine::Time;
-use tokio::sync::mpsc;
 
-/// The controller's request waits until all clones of its guard are dropped.
-pub type HandoverGuard = mpsc::Sender<()>;
+use crate::event::HandoverGuard;
 
 /// An announced change of one partition's leader.
 #[derive(Debug, Default)]

@@ -15,8 +15,6 @@ use quire_protocol::topic_config::Sync;
 use quire_protocol::{Offset, TopicPartition, limits};
 use rustc_hash::{FxBuildHasher, FxHashMap};
 
-/// The default for [`crate::Limits::linger_max`].
-pub(crate) const LINGER_MAX: Duration = Duration::from_millis(10);
 /// So many bytes are worth a write of their own. A full batch of Java's producer exceeds them.
 const BYTES_MAX: usize = 8 * 1024;
 /// A native producer can still send while so many of its batches wait.
@@ -142,6 +140,7 @@ mod tests {
     use quire_protocol::{PartitionIndex, TopicId};
 
     use super::*;
+    use crate::replica::limits::LINGER_MAX;
 
     const NEAR: CommitGroup = CommitGroup(1);
     const FAR: CommitGroup = CommitGroup(2);

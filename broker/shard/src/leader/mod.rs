@@ -15,7 +15,6 @@ pub(crate) mod copying;
 pub mod feed;
 pub(crate) mod handover;
 mod holding;
-pub(crate) mod key_lookup;
 pub(crate) mod linger;
 pub(crate) mod refill;
 pub(crate) mod removals;
@@ -44,23 +43,24 @@ use quire_protocol::{BrokerId, ErrorCode, LeaderEpoch, Offset, TopicPartition, l
 use quire_storage::{AppendErrorKind, JobEffects, NewBatch};
 use tokio::sync::mpsc;
 
-use crate::assigner::assignment::Assignment;
-use crate::disk::task::Task;
+use crate::assignment::Assignment;
 use crate::error::RequestError;
-use crate::event_loop::event::{Outcome, SlotProgress};
+use crate::event::{HandoverGuard, Outcome, SlotProgress};
 use crate::handle::PartitionRole;
-use crate::handle::reply::{ProduceReply, Reply};
-use crate::handle::request::ProduceRequest;
 use crate::leader::admission::{await_producer_retry, producer_sequence};
 use crate::leader::conditional::{ConditionalBatch, ConditionalQueue};
 use crate::leader::copying::CopyQueue;
-use crate::leader::handover::{Handover, HandoverGuard};
+use crate::leader::handover::Handover;
 use crate::leader::holding::HeldBatches;
-use crate::leader::key_lookup::KeyLookupDone;
 use crate::leader::linger::{CommitGroup, Lingers};
 use crate::leader::waiters::{PendingReply, SafeOffsets, Waiters};
 use crate::link::{Downlink, RecentFrames, SlotMessage};
-use crate::partition::state::{Outbound, PartitionCore};
+use crate::replica::PartitionCore;
+use crate::replica::outbound::Outbound;
+use crate::request::ProduceRequest;
+use crate::request::reply::{ProduceReply, Reply};
+use crate::task::Task;
+use crate::task::key_lookup::KeyLookupDone;
 
 #[derive(Debug)]
 pub(crate) struct LeaderRole {

@@ -9,7 +9,7 @@ use quire_protocol::Offset;
 use quire_protocol::frame::FrameHeader;
 use quire_protocol::transaction::{AbortedTransaction, OpenTransaction, TransactionOutcome};
 
-use crate::{RefillData, RefillRequest};
+use crate::event::refill::{RefillData, RefillRequest};
 
 /// A response has at most this many objects, which are downloaded together.
 const OBJECTS_MAX: usize = 16;

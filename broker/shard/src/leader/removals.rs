@@ -7,7 +7,7 @@ use quire_protocol::{ErrorCode, Offset};
 
 use crate::leader::LeaderRole;
 use crate::link::SlotMessage;
-use crate::partition::state::PartitionCore;
+use crate::replica::PartitionCore;
 
 impl LeaderRole {
     /// Lets the log drop the tombstones that every replica has and the in-sync ones have compacted, and followers

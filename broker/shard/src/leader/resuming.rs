@@ -2,7 +2,6 @@
 //!
 //! The role stores no progress. Every step follows from comparing the log with the head, so a crash or a new leader only repeats work.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,40 +12,18 @@ use quire_engine::producer::ProducerBatch;
 use quire_engine::replication::ArchiveCheck;
 use quire_host::clock::Now;
 use quire_protocol::archive::ArchiveHead;
-use quire_protocol::batch::{self, BatchHeader, Marker, ProducerIdentity, TimestampType};
+use quire_protocol::batch::{self, BatchHeader, Marker, TimestampType};
+use quire_protocol::command;
 use quire_protocol::frame::{self, FrameHeader, FrameSeed};
-use quire_protocol::transaction::{OpenTransaction, TransactionNumber, TransactionOutcome};
-use quire_protocol::{Offset, TopicPartition, command};
+use quire_protocol::transaction::TransactionNumber;
 use quire_storage::{AppendContext, AppendErrorKind, AppendFramesErrorKind, JobEffects, Log, NewBatch};
 
-use crate::handle::request::Permit;
-use crate::partition::state::{Outbound, PartitionCore};
+use crate::event::refill::{RefillData, RefillRequest};
+use crate::replica::PartitionCore;
+use crate::replica::outbound::Outbound;
 
 /// The pause after a download or an append has failed.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-
-/// A request for the next part of an archive.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct RefillRequest {
-    pub partition: TopicPartition,
-    /// The head whose objects are read.
-    pub head: Arc<ArchiveHead>,
-    /// The first offset that is wanted; the head's end if no frames are.
-    pub from: Offset,
-    /// The transactions whose outcomes are wanted.
-    pub open: Vec<OpenTransaction>,
-}
-
-/// The response to a [`RefillRequest`].
-#[derive(Debug, Default)]
-pub struct RefillData {
-    /// Single frames, in order, from the one that holds the first offset.
-    pub frames: VecDeque<Bytes>,
-    /// The outcomes of the transactions.
-    pub outcomes: Vec<(ProducerIdentity, TransactionOutcome)>,
-    /// The memory of the frames, released when they are on disk.
-    pub permit: Permit,
-}
 
 #[derive(Debug)]
 pub(crate) struct ResumingRole {

@@ -10,8 +10,8 @@ use quire_protocol::stream::{Ack, Acks};
 use quire_protocol::{Offset, limits};
 
 use crate::error::RequestError;
-use crate::handle::reply::{ProduceReply, Reply};
-use crate::handle::request::Permit;
+use crate::request::Permit;
+use crate::request::reply::{ProduceReply, Reply};
 
 /// A batch's reply channel, and the memory that it holds.
 #[derive(Debug)]

@@ -9,8 +9,8 @@ use std::collections::VecDeque;
 use quire_host::clock::Now;
 use quire_protocol::TopicPartition;
 
-use crate::Shard;
-use crate::slots::Slot;
+use crate::shard::Shard;
+use crate::shard::slots::Slot;
 
 /// A shard's progress through one compaction pass over its logs.
 #[derive(Debug, Default)]

@@ -15,9 +15,9 @@ use quire_protocol::TopicPartition;
 use quire_storage::{Log, ResourceShortage};
 use rustc_hash::FxHashSet;
 
-use crate::Shard;
 use crate::maintenance::recovery_budget::UNIT_BYTES;
-use crate::slots::Slot;
+use crate::shard::Shard;
+use crate::shard::slots::Slot;
 
 /// A broker's shards together checkpoint at most so many idle logs between two retention checks.
 pub(crate) const CHECKPOINTS_PER_CHECK: u32 = 200;

@@ -7,13 +7,11 @@ use std::time::Duration;
 
 use quire_engine::Time;
 use quire_protocol::TopicPartition;
-use quire_storage::{Journal, LogOptions, WriteBack};
+use quire_storage::{Journal, WriteBack};
 use rustc_hash::FxHashMap;
 
-use crate::Shard;
-use crate::disk::task::Task;
-use crate::handle::SharedPartition;
-use crate::partition::state::log_options;
+use crate::shard::Shard;
+use crate::task::Task;
 
 /// How often an idle shard checks how far other shards have moved the ring.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -30,6 +28,10 @@ pub(crate) struct JournaledLogs {
 }
 
 impl JournaledLogs {
+    pub(crate) fn journal(&self) -> Option<&Journal> {
+        self.journal.as_ref()
+    }
+
     pub(crate) fn set_deadline(&mut self, id: TopicPartition, deadline: Option<u64>) {
         let before = match deadline {
             Some(deadline) => self.deadlines.insert(id, deadline),
@@ -76,18 +78,5 @@ impl Shard {
     /// Makes the logs that are opened from now on use the broker's journal.
     pub fn use_journal(&mut self, journal: Journal) {
         self.journaled.journal = Some(journal);
-    }
-
-    /// Returns the options with which a partition's log is opened.
-    pub(crate) fn open_options(&self, shared: &SharedPartition) -> LogOptions {
-        let options = log_options(&shared.config(), &shared.assignment(), &self.limits);
-        let floor = match &self.floor {
-            Some(floor) if quire_protocol::is_internal_topic(&shared.topic_name()) => {
-                Some(floor.for_internal_topic())
-            }
-            floor => floor.clone(),
-        };
-        let open_segments = self.open_segments.clone();
-        LogOptions { journal: self.journaled.journal.clone(), floor, open_segments, ..options }
     }
 }

@@ -6,4 +6,3 @@ pub(crate) mod journaling;
 pub(crate) mod producer_memory;
 pub(crate) mod recovery_budget;
 pub(crate) mod scrubbing;
-pub(crate) mod timers;

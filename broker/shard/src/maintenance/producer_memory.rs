@@ -11,7 +11,9 @@ use quire_engine::producer::{Eviction, plan_evictions};
 use quire_host::clock::Now;
 use quire_protocol::limits;
 
-use crate::{Shard, ShardMetrics, Slot};
+use crate::metrics::ShardMetrics;
+use crate::shard::Shard;
+use crate::shard::slots::Slot;
 
 /// An eviction frees the excess and this fraction of a shard's share, because it visits all producers of the shard.
 const HEADROOM_DIVISOR: usize = 8;

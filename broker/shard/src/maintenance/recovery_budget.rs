@@ -16,8 +16,8 @@ use quire_engine::Time;
 use quire_protocol::{TopicPartition, limits};
 use rustc_hash::FxHashMap;
 
-use crate::Shard;
-use crate::slots::Slot;
+use crate::shard::Shard;
+use crate::shard::slots::Slot;
 
 /// A single busy log stays within this by itself.
 const TARGET_BYTES: u64 = limits::CHECKPOINT_INTERVAL_BYTES;

@@ -9,10 +9,10 @@ use quire_host::clock::Now;
 use quire_protocol::{PartitionIndex, TopicId, TopicPartition};
 use quire_storage::{Scrub, ScrubStepResult};
 
-use crate::Shard;
-use crate::disk::task::{SCRUB_STEP_BYTES, ScrubDone, ScrubStep};
 use crate::handle::is_damage;
-use crate::slots::Slot;
+use crate::shard::Shard;
+use crate::shard::slots::Slot;
+use crate::task::{SCRUB_STEP_BYTES, ScrubDone, ScrubStep};
 
 /// Sorts before every other partition.
 const LOWEST_PARTITION: TopicPartition =

@@ -9,14 +9,9 @@
 //! ```
 //! A role lasts for one leader epoch. The next role waits while the log is being truncated.
 
-pub(crate) mod archived;
-pub(crate) mod going_back;
 mod maintenance;
-pub(crate) mod producers;
-pub(crate) mod repair;
+mod repair;
 mod roles;
-pub(crate) mod salvage;
-pub(crate) mod state;
 
 use std::sync::Arc;
 
@@ -27,28 +22,29 @@ use quire_protocol::replicate::{Follow, LeaderMessage, Progress};
 use quire_protocol::{BrokerId, ErrorCode, LeaderEpoch, Offset};
 use quire_storage::{JobDone, JobEffects, Log, PoisonReason, ReadError, ResourceShortage};
 
-use crate::ShardMetrics;
-use crate::assigner::assignment::Assignment;
-use crate::disk::task::SalvageEnd;
-use crate::disk::task::Task;
+use crate::assignment::Assignment;
 use crate::error::RequestError;
-use crate::event_loop::event::{FetchedFrames, Outcome, SlotProgress};
+use crate::event::{FetchedFrames, HandoverGuard, Outcome, SlotProgress};
 use crate::follower::FollowerRole;
 use crate::follower::credit::CreditWindow;
-use crate::handle::request::{CopyReply, CopyRequest, ProduceRequest};
+use crate::handle::repair::RepairFrames;
 use crate::handle::{
     PartitionRole, PartitionState, SharedPartition, is_damage, not_leader_error, repairing_error,
 };
 use crate::leader::LeaderRole;
 use crate::leader::admission::await_producer_retry;
-use crate::leader::handover::HandoverGuard;
-use crate::leader::key_lookup::KeyLookupDone;
 use crate::leader::linger::{CommitGroup, Lingers};
 use crate::leader::resuming::ResumingRole;
 use crate::link::Downlink;
-use crate::partition::producers::LoadedProducers;
-use crate::partition::repair::{Repair, RepairFrames, RepairProgress};
-use crate::partition::state::{Limits, Outbound, PartitionCore, log_options};
+use crate::metrics::ShardMetrics;
+use crate::partition::repair::{Repair, RepairProgress};
+use crate::replica::PartitionCore;
+use crate::replica::limits::{Limits, log_options};
+use crate::replica::outbound::Outbound;
+use crate::request::{CopyReply, CopyRequest, ProduceRequest};
+use crate::task::key_lookup::KeyLookupDone;
+use crate::task::producers::LoadedProducers;
+use crate::task::{SalvageEnd, Task};
 
 /// A partition whose log is open.
 #[derive(Debug)]

@@ -1,56 +1,23 @@
 //! Fills the holes of a replica's log with frames from the other replicas, in any role.
 //!
 //! The log finds and proves (`quire_storage`), the engine's [`HoleRepair`] chooses whom to ask, and `replication/repair.rs` carries the
-//! requests. This module connects the three, and serves the requests of other replicas.
+//! requests. This module connects the three.
 
 use std::ops::Range;
-use std::sync::Arc;
 
-use bytes::Bytes;
 use quire_base::RESOLVED_TARGET;
-use quire_base::tasks::blocking;
 use quire_engine::Time;
 use quire_engine::replication::{
     HoleRepair, RemainingDamage, RepairAction, RoundEnd, SourceResponse, Substitution,
 };
 use quire_host::clock::Now;
-use quire_protocol::{BrokerId, Offset, TopicPartition};
-use quire_storage::{ReadError, RepairEvent, SourceState, next_intact_offset, read_kept_frames};
+use quire_protocol::{BrokerId, Offset};
+use quire_storage::{RepairEvent, SourceState};
 
-use crate::assigner::assignment::Assignment;
-use crate::disk::task::Task;
-use crate::error::RequestError;
-use crate::handle::lookup::Partitions;
-use crate::handle::{PartitionState, SharedPartition, is_damage};
-use crate::partition::state::{Outbound, PartitionCore};
-use crate::slots::Slot;
-use crate::{Shard, Store};
-
-/// The known holes of a replica, as its shard publishes them.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Holes {
-    /// The offsets that cannot be read, in order.
-    pub offsets: Vec<Range<Offset>>,
-    /// Whether an attempt to fill them has failed.
-    pub is_delayed: bool,
-    /// Whether all other replicas responded to that attempt.
-    pub is_exhausted: bool,
-    /// Whether one of them has those offsets in frames that cannot fill the holes.
-    pub has_other_copy: bool,
-}
-
-/// A replica's response to a request for the frames of a hole.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct RepairFrames {
-    /// Consecutive whole frames, from the one that holds the first offset or follows a gap there. Empty if that frame is not intact.
-    pub frames: Vec<Bytes>,
-    /// Whether the replica knows of damage in its own log.
-    pub has_damage: bool,
-    /// The state of its log, if the frames are from an open one.
-    pub source: Option<SourceState>,
-    /// Without frames: the next offset that it has intact.
-    pub intact_from: Option<Offset>,
-}
+use crate::assignment::Assignment;
+use crate::handle::repair::{Holes, RepairFrames};
+use crate::replica::PartitionCore;
+use crate::replica::outbound::Outbound;
 
 /// The repair of one replica.
 #[derive(Debug, Default)]
@@ -232,90 +199,5 @@ impl Repair {
                 tracing::info!(target: RESOLVED_TARGET, partition = %core.shared, segment, fetched_bytes, "a damaged segment was repaired");
             }
         }
-    }
-}
-
-impl Shard {
-    /// Opens an idle partition's log again after a repair. The replica has lost nothing, so it is not marked as suspect.
-    pub(crate) fn reopen_repaired(&mut self, id: TopicPartition, tasks: &mut Vec<(TopicPartition, Task)>) {
-        let shared = Arc::clone(self.take_open(id).shared());
-        let options = self.open_options(&shared);
-        let disk = self.store.disk.clone();
-        let dir = self.store.partition_dir(id);
-        tasks.push((id, Task::OpenRepaired { disk, dir, partition: id, options, readers: shared.reader() }));
-        self.slots.insert(id, Slot::Opening { shared, end: None });
-    }
-
-    /// Returns whether new holes were found since the last call.
-    pub(crate) fn take_new_holes(&mut self) -> bool {
-        std::mem::take(&mut self.has_new_holes)
-    }
-}
-
-impl Partitions {
-    /// Runs [`SharedPartition::read_for_repair`], and reports any damage to the shard.
-    pub async fn read_for_repair(
-        &self,
-        id: TopicPartition,
-        offsets: Range<Offset>,
-    ) -> Result<RepairFrames, RequestError> {
-        let shared = self.local_replicas().get(&id).cloned().ok_or_else(|| self.no_replica_error(id))?;
-        let read = shared.clone();
-        let store = self.store().clone();
-        let (frames, damage) = blocking(move || read.read_for_repair(&store, offsets)).await?;
-        if let Some(error) = damage {
-            shared.report_read_error(error).await;
-        }
-        Ok(frames)
-    }
-
-    /// Returns the replicas that have known holes.
-    pub fn holes(&self) -> Vec<(TopicPartition, Arc<Holes>)> {
-        let all = self.local_replicas();
-        let mut found = Vec::from_iter(
-            all.values().map(|it| (it.id, it.holes())).filter(|(_, it)| !it.offsets.is_empty()),
-        );
-        found.sort_by_key(|(id, _)| *id);
-        found
-    }
-}
-
-impl SharedPartition {
-    /// Reads frames for another replica's hole, whatever this replica's role and health. Also returns the damage that the read has found
-    /// here. Blocks on the disk.
-    ///
-    /// # Errors
-    /// While the log is being opened, or if its files cannot be read for now.
-    pub fn read_for_repair(
-        &self,
-        store: &Store,
-        offsets: Range<Offset>,
-    ) -> Result<(RepairFrames, Option<ReadError>), RequestError> {
-        let state = self.state();
-        let reader = self.reader();
-        if let Some(error) =
-            state.error().filter(|_| matches!(*state, PartitionState::Opening | PartitionState::Closed))
-        {
-            return Err(error);
-        }
-        let has_damage = self.is_suspect() || !self.holes().offsets.is_empty();
-        let mut sent = RepairFrames { has_damage, ..RepairFrames::default() };
-        let damage = match reader.as_ref().map(|log| log.read_for_hole(offsets.clone())) {
-            Some(Ok((frames, source))) if !frames.is_empty() => {
-                return Ok((RepairFrames { frames, source: Some(source), ..sent }, None));
-            }
-            Some(Err(error)) if is_damage(&error, true) => Some(error),
-            Some(Ok(_) | Err(ReadError::OutOfRange { .. })) | None => None,
-            Some(Err(error)) => return Err(error.into()),
-        };
-        let disk = &*store.disk;
-        let dir = store.partition_dir(self.id);
-        let from = offsets.start;
-        let failed = |error: std::io::Error| RequestError::storage_failed(&error.to_string());
-        sent.frames = read_kept_frames(disk, &dir, self.id, offsets, reader.is_some()).map_err(failed)?;
-        if sent.frames.is_empty() {
-            sent.intact_from = next_intact_offset(disk, &dir, self.id, from).map_err(failed)?;
-        }
-        Ok((sent, damage))
     }
 }

@@ -9,11 +9,12 @@ use quire_protocol::topic_config::TopicConfig;
 use quire_protocol::{ErrorCode, LeaderEpoch};
 
 use super::{Partition, Role};
-use crate::assigner::assignment::Assignment;
+use crate::assignment::Assignment;
 use crate::error::RequestError;
+use crate::event::refill::{RefillData, RefillRequest};
 use crate::follower::FollowerRole;
 use crate::handle::{PartitionRole, not_leader_error};
-use crate::leader::resuming::{RefillData, RefillRequest, ResumingRole};
+use crate::leader::resuming::ResumingRole;
 use crate::leader::{LeaderRole, PendingReplies};
 
 impl Partition {

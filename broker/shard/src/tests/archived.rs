@@ -389,7 +389,7 @@ fn records_that_a_salvage_has_lost_are_read_from_the_archive() {
     rig.damage_first_segment();
     rig.apply_and_run(Event::Damaged { partition: PARTITION, what: "a flipped bit".into() });
     let elected = Assignment {
-        election: crate::assigner::assignment::Election::Unclean,
+        election: crate::assignment::Election::Unclean,
         ..Assignment::alone(BrokerId(0), LeaderEpoch(2))
     };
     rig.assign_archive(elected, archive);

@@ -12,7 +12,7 @@ use super::leaderships::leader_assignment;
 use super::suspects::{OTHER, last_follow, two_replicas};
 use super::*;
 use crate::leader::conditional::GROUP_BATCHES_MAX;
-use crate::leader::key_lookup::KeyLookupDone;
+use crate::task::key_lookup::KeyLookupDone;
 use Answer::{Acked, Conflict, Failed, Pending};
 
 /// One attempt to send a batch.

@@ -339,7 +339,7 @@ fn damage_removes_the_clean_marker() {
     assert_eq!(rig.close().clean, 0);
 
     let dir = test_store(&rig.disk).partition_dir(PARTITION);
-    let options = crate::partition::state::log_options(
+    let options = crate::replica::limits::log_options(
         &TopicConfig::default(),
         &single_replica(LeaderEpoch(1)),
         &Limits::default(),

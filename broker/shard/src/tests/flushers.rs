@@ -7,9 +7,9 @@ use quire_storage::{JobOptions, NewBatch};
 
 use super::*;
 use crate::disk::flush::Flushers;
-use crate::disk::health::DiskHealth;
-use crate::event_loop::router::DirectSender;
-use crate::leader::key_lookup::KeyLookup;
+use crate::disk_health::DiskHealth;
+use crate::event::router::DirectSender;
+use crate::task::key_lookup::KeyLookup;
 use crate::testing::SharedMetadata;
 
 /// The timeout for anything that a test waits for.

@@ -6,8 +6,8 @@ use quire_engine::replication::Replica;
 use quire_protocol::topic_config::Sync;
 
 use super::*;
-use crate::maintenance::timers::RETENTION_ROUND_LOGS;
-use crate::slots::opening::OpenRecovery;
+use crate::shard::maintenance::RETENTION_ROUND_LOGS;
+use crate::shard::opening::OpenRecovery;
 
 fn remove_event() -> (Event, oneshot::Receiver<()>) {
     let (done, removed) = oneshot::channel();

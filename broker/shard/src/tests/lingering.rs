@@ -3,7 +3,7 @@
 use std::assert_matches;
 
 use super::*;
-use crate::leader::linger::LINGER_MAX;
+use crate::replica::limits::LINGER_MAX;
 
 /// Returns a leader whose commits took these times, with one more under way.
 fn after_commits(mut rig: Rig, millis: &[u64]) -> (Rig, Stream) {

@@ -31,6 +31,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quire_engine::Time;
+use quire_host::clock::Now;
 use quire_protocol::batch::{BatchBuilder, BatchHeader, Compression, Record, TimestampType};
 use quire_protocol::frame::FrameHeader;
 use quire_protocol::stream::{Ack, Acks};
@@ -38,13 +39,16 @@ use quire_protocol::topic_config::TopicConfig;
 use quire_protocol::{
     BrokerId, ErrorCode, LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition, limits,
 };
-use quire_storage::disk::SimDisk;
+use quire_storage::disk::{Disk, SimDisk};
 use quire_storage::{AppendContext, JobKind, Log, Residency};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use super::*;
-use crate::event_loop::event::Closed;
+use crate::error::RequestError;
+use crate::event::Closed;
 use crate::handle::{PartitionHandle, SharedPartition};
+use crate::maintenance::idle::IdleLogs;
+use crate::shard::slots::Slot;
 use crate::testing::{produce_request, test_batch};
 
 const PARTITION: TopicPartition = TopicPartition { topic: TopicId([7; 16]), partition: PartitionIndex(0) };
@@ -69,7 +73,7 @@ struct Rig {
     shared: Arc<SharedPartition>,
     budget: Arc<Semaphore>,
     /// Keeps the handles' queue open. Nothing is sent through it.
-    _queue: mpsc::Receiver<crate::handle::request::Request>,
+    _queue: mpsc::Receiver<crate::request::Request>,
 }
 
 /// The client's end of a produce stream.

@@ -12,6 +12,7 @@ use quire_storage::disk::Fault;
 use super::admission::{connect, from_leader};
 use super::suspects::{OTHER, last_follow, two_replicas};
 use super::*;
+use crate::maintenance::producer_memory::ProducerBudget;
 
 fn producer(epoch: u16) -> ProducerIdentity {
     ProducerIdentity { id: ProducerId(7), epoch: ProducerEpoch(epoch) }
@@ -255,7 +256,7 @@ fn damage_that_ends_the_replay_blocks_writes() {
     }
     let reader = rig.handle().reader().clone();
     rig.damage_first_segment();
-    let has_error = |end| crate::partition::producers::load_before(&reader, Offset(end)).error.is_some();
+    let has_error = |end| crate::task::producers::load_before(&reader, Offset(end)).error.is_some();
     assert_eq!((has_error(1), has_error(2)), (false, true), "a truncation at 1 removes the damaged frame");
     assert_eq!(rig.close().clean, 1);
     let disk = rig.disk.fork(3);
@@ -328,7 +329,7 @@ fn a_shortage_that_ends_a_rebuild_fails_the_replica_until_it_is_reopened() {
     };
     // The shortage ends between the task's two halves.
     rig.disk.inject(Fault::FewDescriptors { count: 0 });
-    let rebuilt = Box::new(crate::partition::producers::load_before(&reader, to));
+    let rebuilt = Box::new(crate::task::producers::load_before(&reader, to));
     rig.disk.heal();
     rig.apply_and_run(Event::Done(PARTITION, TaskDone::Truncated(job.run(), rebuilt)));
     let state = rig.handle().state();

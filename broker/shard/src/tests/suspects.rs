@@ -8,7 +8,7 @@ use quire_protocol::topic_config::Sync;
 use quire_storage::disk::{CrashOptions, Fault, Survival};
 
 use super::*;
-use crate::assigner::assignment::Election;
+use crate::assignment::Election;
 
 pub(super) const OTHER: BrokerId = BrokerId(1);
 

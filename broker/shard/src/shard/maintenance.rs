@@ -3,10 +3,10 @@
 use quire_host::clock::Now;
 use quire_protocol::TopicPartition;
 
-use crate::Shard;
-use crate::disk::task::Task;
-use crate::slots::Slot;
-use crate::slots::opening::OpenRecovery;
+use crate::shard::Shard;
+use crate::shard::opening::OpenRecovery;
+use crate::shard::slots::Slot;
+use crate::task::Task;
 
 /// The most logs whose retention one round checks, so that requests are served in between.
 pub(crate) const RETENTION_ROUND_LOGS: usize = 256;

@@ -177,4 +177,10 @@ impl Assignment {
             undeletion: None,
         }
     }
+
+    /// Returns the archived offsets, if the topic is whole on disk. A salvage must leave no gap in them.
+    pub(crate) fn refillable_offsets(&self) -> Range<Offset> {
+        let whole = self.archive.as_ref().filter(|archive| archive.policy.is_whole_on_disk);
+        whole.map_or(Offset::ZERO..Offset::ZERO, |archive| archive.start()..archive.end())
+    }
 }

@@ -1,6 +1,10 @@
 //! A partition's state in every role: its log, its health, its running jobs, and the values it publishes.
 
-use std::ops::Range;
+mod archived;
+mod going_back;
+pub(crate) mod limits;
+pub(crate) mod outbound;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,25 +15,26 @@ use quire_engine::controller::image::undeletion::Undeletion;
 use quire_engine::mutant::{self, Mutant};
 use quire_engine::producer::{ProducerStates, TruncationOutcome};
 use quire_engine::replication::{
-    ArchiveAssignment, ArchiveCheck, Completeness, CopyOrigin, ElectionKind, Health, IsrProposal, Progress,
+    ArchiveAssignment, ArchiveCheck, Completeness, CopyOrigin, ElectionKind, Health, Progress,
 };
 use quire_host::clock::Now;
+use quire_protocol::limits::PRODUCER_IDLE_TIME;
 use quire_protocol::topic_config::{Sync, TopicConfig};
-use quire_protocol::{BrokerId, LeaderEpoch, Offset, command, limits};
+use quire_protocol::{BrokerId, LeaderEpoch, Offset, command};
 use quire_storage::{
     AgeLimit, AppendErrorKind, CompactionSettings, DeletedRange, Job, JobDone, JobEffects, JobKind,
-    JobOptions, Log, LogOptions, MergeSettings, ReadError, ResourceShortage, RetentionClocks, SizeLimit,
-    SplitSettings,
+    JobOptions, Log, ReadError, ResourceShortage, RetentionClocks, SizeLimit, SplitSettings,
 };
 
-use crate::ShardMetrics;
-use crate::assigner::assignment::{Assignment, Election};
-use crate::disk::task::Task;
+use crate::assignment::{Assignment, Election};
 use crate::error::RequestError;
 use crate::handle::{PartitionState, SharedPartition, damaged_replica_error, is_damage};
-use crate::leader::resuming::RefillRequest;
 use crate::maintenance::idle::IdleLogs;
-use crate::partition::producers::{self, LoadedProducers};
+use crate::metrics::ShardMetrics;
+use crate::replica::limits::{Limits, log_options};
+use crate::replica::outbound::Outbound;
+use crate::task::Task;
+use crate::task::producers::{self, LoadedProducers};
 
 /// Partitions with `sync=interval` sync at so many evenly spaced times in an interval.
 const SYNC_TIMES_PER_INTERVAL: u32 = 8;
@@ -37,39 +42,6 @@ const SYNC_TIMES_PER_INTERVAL: u32 = 8;
 const OUTDATED_WARNING_AFTER: Duration = Duration::from_secs(10);
 /// Maximum bytes in one append, unless a single batch is larger.
 const APPEND_BYTES_MAX: usize = 8 * 1024 * 1024;
-
-/// Limits for replication and for logs.
-#[derive(Debug, Clone, Copy)]
-pub struct Limits {
-    /// A follower that lags by more than this leaves the ISR.
-    pub replica_lag: Duration,
-    /// When small old segments are merged.
-    pub merging: MergeSettings,
-    /// The entries that a key index keeps in memory. The sizes of its files and steps scale with it.
-    pub key_index_run_entries: usize,
-    /// How long local retention keeps the archived batches that a producer may send again.
-    pub producer_hold: Duration,
-    /// How long after a replicated write small batches may wait for its commit.
-    pub linger_max: Duration,
-    /// The shortest time between the checkpoints of two idle logs of a shard.
-    pub idle_checkpoint_pause: Duration,
-    /// Idle logs close their files while more of a shard's logs than this have one open.
-    pub open_logs_max: usize,
-}
-
-impl Default for Limits {
-    fn default() -> Limits {
-        Limits {
-            replica_lag: limits::REPLICA_LAG_DEFAULT,
-            merging: MergeSettings::default(),
-            key_index_run_entries: limits::KEY_INDEX_RUN_ENTRIES,
-            producer_hold: limits::PRODUCER_IDLE_TIME,
-            linger_max: crate::leader::linger::LINGER_MAX,
-            idle_checkpoint_pause: Duration::ZERO,
-            open_logs_max: 0,
-        }
-    }
-}
 
 /// A partition's log and the state around it that does not depend on the role.
 #[derive(Debug)]
@@ -116,53 +88,6 @@ pub(crate) struct PartitionCore {
     was_used: bool,
     /// The last retention check that found new records.
     used_at: Time,
-}
-
-/// A message from a partition to its leader or to the controller.
-#[derive(Debug)]
-pub(crate) enum Outbound {
-    /// Asks the leader to send records from `end` on, or offers to lead with a log that starts at `offer`.
-    Follow {
-        leader: BrokerId,
-        leader_epoch: LeaderEpoch,
-        broker_epoch: u64,
-        last_epoch: Option<LeaderEpoch>,
-        end: Offset,
-        offer: Option<Offset>,
-    },
-    /// Asks the leader to stop sending.
-    Unfollow { leader: BrokerId, slot: u32 },
-    /// Reports to the leader how far the log is compacted.
-    Compacted { leader: BrokerId, slot: u32, end: Offset },
-    /// Asks another replica for the frames of a hole.
-    FetchFrames { source: BrokerId, offsets: Range<Offset> },
-    /// Asks for a part of the archive.
-    Refill(RefillRequest),
-    /// Asks the controller to change the ISR.
-    Propose(IsrProposal),
-    /// Reports to the controller that this replica may lack committed records.
-    ReportSuspect { found_in: LeaderEpoch },
-    /// Reports to the controller that the leader's replica may lack committed records.
-    ReportSuspectLeader { leader: BrokerId, leader_epoch: LeaderEpoch },
-    /// Stores the event that this replica drops records which may have been acknowledged.
-    ReportDrop { leader_epoch: LeaderEpoch },
-}
-
-pub(crate) fn log_options(config: &TopicConfig, assignment: &Assignment, limits: &Limits) -> LogOptions {
-    // Only whole segments are deleted, so one must not span much more than the local retention.
-    let policy =
-        assignment.archive.as_ref().map(|archive| &archive.policy).filter(|policy| !policy.is_whole_on_disk);
-    let local_age = policy.and_then(|policy| policy.local_retention).unwrap_or(Duration::MAX);
-    let segment_age = config.segment_age.min(local_age.max(limits::PRODUCER_IDLE_TIME));
-    LogOptions {
-        segment_bytes: config.full_segment_bytes(),
-        segment_age_ms: u64::try_from(segment_age.as_millis()).unwrap_or(u64::MAX),
-        is_synced: config.sync == Sync::Always,
-        has_key_index: config.has_key_index,
-        key_index_run_entries: limits.key_index_run_entries,
-        repairs_holes: assignment.repairs_holes,
-        ..LogOptions::default()
-    }
 }
 
 /// Returns the clocks by which retention measures the age of records.
@@ -566,7 +491,7 @@ impl PartitionCore {
     /// with a wrong clock stamps new batches as old, and producers resend them to its successor.
     pub(crate) fn expire_follower_producers(&mut self, now: Now) {
         let (then, end) = *self.earlier_end.get_or_insert((now.time, self.log.high_watermark()));
-        if now.is_trusted && now.time.since(then) >= limits::PRODUCER_IDLE_TIME {
+        if now.is_trusted && now.time.since(then) >= PRODUCER_IDLE_TIME {
             self.producers.expire_before(now.timestamp, end);
             self.earlier_end = None;
         }

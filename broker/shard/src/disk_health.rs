@@ -18,10 +18,7 @@ use quire_engine::replication::DamageRate;
 use quire_host::metadata_log::Metadata;
 use quire_protocol::sync::lock;
 use quire_protocol::{BrokerId, TopicPartition, limits};
-use quire_storage::{JobKind, ResourceShortage, SpaceFloor};
-
-use crate::ShardMetrics;
-use crate::disk::task::{Task, TaskDone};
+use quire_storage::{ResourceShortage, SpaceFloor};
 
 /// Why a broker cannot write records. If several apply, the last in this order is shown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -209,26 +206,6 @@ impl DiskHealth {
     /// Returns a flusher's thread number for [`DiskHealth::timed_io`]. A shard uses its own number.
     pub(crate) fn flusher_thread_index(&self, number: usize) -> usize {
         self.blockers.len() + number
-    }
-
-    /// Runs a task as [`DiskHealth::timed_io`] does, and records it if it is a sync.
-    pub(crate) fn perform(
-        &self,
-        thread: usize,
-        partition: TopicPartition,
-        task: Task,
-        metrics: &ShardMetrics,
-    ) -> TaskDone {
-        let synced_bytes = match &task {
-            Task::Job(job) if job.kind() == JobKind::Sync => Some(job.synced_bytes()),
-            _ => None,
-        };
-        let began = Instant::now();
-        let done = self.timed_io(thread, partition, || task.perform(metrics));
-        if let Some(bytes) = synced_bytes {
-            self.record_sync(bytes, began.elapsed());
-        }
-        done
     }
 
     /// Runs work on this thread. If the work hangs, the disk counts as slow.

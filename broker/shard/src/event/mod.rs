@@ -1,5 +1,8 @@
 //! A shard's inputs and its outgoing requests.
 
+pub(crate) mod refill;
+pub(crate) mod router;
+
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -12,16 +15,15 @@ use quire_protocol::replicate::{Follow, LeaderMessage};
 use quire_protocol::topic_config::TopicConfig;
 use quire_protocol::{BrokerId, LeaderEpoch, Offset, ProducerId, TopicPartition};
 use quire_storage::{CheckedFrame, ReadError};
-use tokio::sync::oneshot;
+use tokio::sync::{mpsc, oneshot};
 
-use crate::assigner::assignment::Assignment;
-use crate::disk::task::{ScrubDone, TaskDone};
+use crate::assignment::Assignment;
+use crate::event::refill::{RefillData, RefillRequest};
 use crate::handle::SharedPartition;
-use crate::handle::request::{CopyReply, CopyRequest, ProduceRequest, Request};
-use crate::leader::handover::HandoverGuard;
-use crate::leader::resuming::{RefillData, RefillRequest};
+use crate::handle::repair::RepairFrames;
 use crate::link::{Downlink, Uplink};
-use crate::partition::repair::RepairFrames;
+use crate::request::{CopyReply, CopyRequest, ProduceRequest, Request};
+use crate::task::{ScrubDone, TaskDone};
 
 /// An input to a shard.
 #[derive(Debug)]
@@ -182,6 +184,9 @@ impl From<Request> for Event {
         }
     }
 }
+
+/// The controller's request waits until all clones of its guard are dropped.
+pub type HandoverGuard = mpsc::Sender<()>;
 
 /// A follower's progress in one partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,9 +1,5 @@
 //! A shard's partitions by their ids.
 
-pub(crate) mod closing;
-pub(crate) mod opening;
-pub(crate) mod replication;
-
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -12,8 +8,8 @@ use rustc_hash::FxHashMap;
 
 use crate::handle::SharedPartition;
 use crate::partition::Partition;
-use closing::CloseReason;
-use opening::OpenRecovery;
+use crate::shard::closing::CloseReason;
+use crate::shard::opening::OpenRecovery;
 
 #[derive(Debug)]
 pub(crate) enum Slot {

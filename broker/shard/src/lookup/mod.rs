@@ -1,5 +1,7 @@
 //! Looks up this broker's partitions, and waits for them to open.
 
+mod damage;
+
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
@@ -10,13 +12,13 @@ use quire_protocol::{BrokerId, ErrorCode, TopicId, TopicPartition};
 use tokio::sync::{Mutex, mpsc, watch};
 use tokio::time::timeout;
 
-use crate::Store;
-use crate::disk::health::DiskHealth;
+use crate::disk_health::DiskHealth;
 use crate::error::RequestError;
-use crate::event_loop::router::Router;
-use crate::handle::request::Request;
+use crate::event::refill::RefillRequest;
+use crate::event::router::Router;
 use crate::handle::{PartitionHandle, PartitionState, SharedPartition, not_leader_error};
-use crate::leader::resuming::RefillRequest;
+use crate::request::Request;
+use crate::store::Store;
 
 /// The partitions, for code that serves other brokers while this one starts. Empty until the shards run.
 pub type LatePartitions = Arc<std::sync::OnceLock<Partitions>>;

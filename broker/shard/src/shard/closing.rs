@@ -4,12 +4,12 @@ use quire_protocol::{ErrorCode, TopicPartition};
 use quire_storage::CloseError;
 use tokio::sync::oneshot;
 
-use crate::Shard;
-use crate::disk::task::Task;
 use crate::error::RequestError;
-use crate::event_loop::event::Closed;
+use crate::event::Closed;
 use crate::handle::{PartitionState, SharedPartition};
-use crate::slots::Slot;
+use crate::shard::Shard;
+use crate::shard::slots::Slot;
+use crate::task::Task;
 
 /// Why a partition is being closed.
 #[derive(Debug)]

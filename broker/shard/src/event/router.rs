@@ -11,8 +11,8 @@ use quire_engine::controller::partitions::handover::LeavingPartitions;
 use quire_protocol::TopicPartition;
 use tokio::sync::{Notify, mpsc};
 
-use crate::event_loop::event::Event;
-use crate::handle::request::Request;
+use crate::event::Event;
+use crate::request::Request;
 
 /// The two queues of one shard.
 #[derive(Debug, Clone)]
@@ -33,7 +33,7 @@ pub(crate) struct DirectSender {
 }
 
 /// Wakes a shard's task on the network's runtime.
-pub(super) struct TaskWaker(pub(super) Arc<Notify>);
+pub(crate) struct TaskWaker(pub(crate) Arc<Notify>);
 
 impl Wake for TaskWaker {
     fn wake(self: Arc<Self>) {

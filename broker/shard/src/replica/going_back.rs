@@ -6,8 +6,8 @@
 use quire_engine::controller::image::mirrors::Truncation;
 use quire_protocol::Offset;
 
-use crate::assigner::assignment::Assignment;
-use crate::partition::state::PartitionCore;
+use crate::assignment::Assignment;
+use crate::replica::PartitionCore;
 
 impl PartitionCore {
     /// Returns the oldest of the assignment's truncations whose frames the log still has. The later ones begin at higher offsets.

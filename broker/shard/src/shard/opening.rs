@@ -6,16 +6,17 @@ use quire_engine::replication::Completeness;
 use quire_host::clock::Now;
 use quire_protocol::advice::Sentence;
 use quire_protocol::{TopicPartition, command, sentence};
-use quire_storage::{OpenError, RecoveryReport};
+use quire_storage::{LogOptions, OpenError, RecoveryReport};
 
 use super::closing::{closing_error, confirm_closed};
-use crate::Shard;
-use crate::assigner::assignment::Election;
-use crate::disk::task::{OpenedLog, Task};
+use crate::assignment::Election;
+use crate::handle::repair::Holes;
 use crate::handle::{PartitionState, SharedPartition};
-use crate::partition::repair::Holes;
 use crate::partition::{OpenedPartition, Partition};
-use crate::slots::Slot;
+use crate::replica::limits::log_options;
+use crate::shard::Shard;
+use crate::shard::slots::Slot;
+use crate::task::{OpenedLog, Task};
 
 /// How a log that could not be opened can be recovered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -50,6 +51,19 @@ impl Shard {
             options: self.open_options(shared),
             readers,
         }
+    }
+
+    /// Returns the options with which a partition's log is opened.
+    pub(crate) fn open_options(&self, shared: &SharedPartition) -> LogOptions {
+        let options = log_options(&shared.config(), &shared.assignment(), &self.limits);
+        let floor = match &self.floor {
+            Some(floor) if quire_protocol::is_internal_topic(&shared.topic_name()) => {
+                Some(floor.for_internal_topic())
+            }
+            floor => floor.clone(),
+        };
+        let open_segments = self.open_segments.clone();
+        LogOptions { journal: self.journaled.journal().cloned(), floor, open_segments, ..options }
     }
 
     pub(crate) fn on_log_opened(
@@ -175,6 +189,35 @@ impl Shard {
         let shared = self.take_open(id).shared().clone();
         shared.mark_suspect();
         tasks.push((id, self.open_task(&shared)));
+        self.slots.insert(id, Slot::Opening { shared, end: None });
+    }
+
+    /// Opens an idle partition's log again after a repair. The replica has lost nothing, so it is not marked as suspect.
+    pub(crate) fn reopen_repaired(&mut self, id: TopicPartition, tasks: &mut Vec<(TopicPartition, Task)>) {
+        let shared = Arc::clone(self.take_open(id).shared());
+        let options = self.open_options(&shared);
+        let disk = self.store.disk.clone();
+        let dir = self.store.partition_dir(id);
+        tasks.push((id, Task::OpenRepaired { disk, dir, partition: id, options, readers: shared.reader() }));
+        self.slots.insert(id, Slot::Opening { shared, end: None });
+    }
+
+    /// Hands an idle partition's log to a thread that salvages it. It returns like a newly opened log.
+    pub(crate) fn salvage(&mut self, id: TopicPartition, tasks: &mut Vec<(TopicPartition, Task)>) {
+        let partition = self.take_open(id);
+        let shared = partition.shared().clone();
+        shared.mark_suspect();
+        tracing::warn!(partition = %shared, "this replica was elected uncleanly: rebuilding its log from its intact records");
+        shared.publish_state(PartitionState::Opening);
+        let archived = partition.offsets_left_to_archive();
+        tasks.push((
+            id,
+            Task::Salvage {
+                dir: self.store.partition_dir(id),
+                log: Box::new(partition.into_log()),
+                archived,
+            },
+        ));
         self.slots.insert(id, Slot::Opening { shared, end: None });
     }
 

@@ -1,18 +1,14 @@
-//! A replica's part in an unclean election: it reports intact records and, if elected, rebuilds from them.
+//! Surveys the intact records of a replica, for an unclean election.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use quire_base::tasks::blocking;
+use quire_protocol::ErrorCode;
 use quire_protocol::contents::LogContents;
-use quire_protocol::{ErrorCode, TopicPartition};
 use quire_storage::{ReadError, Residency};
 
-use crate::disk::task::Task;
 use crate::error::RequestError;
-use crate::handle::lookup::Partitions;
 use crate::handle::{PartitionState, SharedPartition, is_damage};
-use crate::slots::Slot;
-use crate::{Shard, Store};
+use crate::store::Store;
 
 /// Tracks whether a log that was surveyed as intact has had a fault since. An election by that survey does not cover the fault.
 #[derive(Debug, Default)]
@@ -43,56 +39,9 @@ impl LastSurvey {
     }
 }
 
-impl Shard {
-    /// Hands an idle partition's log to a thread that salvages it. It returns like a newly opened log.
-    pub(crate) fn salvage(&mut self, id: TopicPartition, tasks: &mut Vec<(TopicPartition, Task)>) {
-        let partition = self.take_open(id);
-        let shared = partition.shared().clone();
-        shared.mark_suspect();
-        tracing::warn!(partition = %shared, "this replica was elected uncleanly: rebuilding its log from its intact records");
-        shared.publish_state(PartitionState::Opening);
-        let archived = partition.offsets_left_to_archive();
-        tasks.push((
-            id,
-            Task::Salvage {
-                dir: self.store.partition_dir(id),
-                log: Box::new(partition.into_log()),
-                archived,
-            },
-        ));
-        self.slots.insert(id, Slot::Opening { shared, end: None });
-    }
-}
-
-impl Partitions {
-    /// Runs [`SharedPartition::survey`], and reports any damage to the shard. While the partition `is_led` by one of several replicas,
-    /// only a replica with holes is read, and it keeps its role.
-    pub async fn scan_intact_records(
-        &self,
-        id: TopicPartition,
-        is_led: bool,
-    ) -> Result<LogContents, RequestError> {
-        let shared = self.local_replicas().get(&id).cloned().ok_or_else(|| self.no_replica_error(id))?;
-        if is_led && shared.holes().offsets.is_empty() {
-            return Err(RequestError::new(ErrorCode::NotPossible, "no damage has been found in its log"));
-        }
-        let read = shared.clone();
-        let store = self.store().clone();
-        let (gaps, contents) =
-            blocking(move || read.survey(&store).map(|it| (read.errors_at_gaps(&it), it))).await?;
-        for error in gaps {
-            shared.report_read_error(error).await;
-        }
-        if contents.is_damaged && !is_led {
-            shared.report_damage("found by reading it for an election".to_owned()).await;
-        }
-        Ok(contents)
-    }
-}
-
 impl SharedPartition {
     /// Reads at the start of each gap in a survey, so that a repair can fill it before the election. Blocks on the disk.
-    fn errors_at_gaps(&self, contents: &LogContents) -> Vec<ReadError> {
+    pub(crate) fn errors_at_gaps(&self, contents: &LogContents) -> Vec<ReadError> {
         let Some(reader) = self.reader().filter(|_| self.assignment().repairs_holes) else {
             return Vec::new();
         };

@@ -1,5 +1,7 @@
 //! Requests from a partition's handle to its shard.
 
+pub(crate) mod reply;
+
 use std::fmt::Debug;
 use std::sync::Arc;
 
@@ -15,7 +17,7 @@ use quire_storage::{NewBatch, ReadError};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 use crate::error::RequestError;
-use crate::handle::reply::Reply;
+use crate::request::reply::Reply;
 
 /// A request in a shard's bounded queue. The shard applies it as the event of the same name.
 #[derive(Debug)]

@@ -1,5 +1,8 @@
 //! Blocking disk work as values: a shard creates them, and another thread runs them.
 
+pub(crate) mod key_lookup;
+pub(crate) mod producers;
+
 use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -12,9 +15,9 @@ use quire_storage::{
     Scrub, ScrubStepResult, WriteBack, probe_disk_space, set_log_aside,
 };
 
-use crate::ShardMetrics;
-use crate::leader::key_lookup::{KeyLookup, KeyLookupDone};
-use crate::partition::producers::{self, LoadedProducers};
+use crate::metrics::ShardMetrics;
+use crate::task::key_lookup::{KeyLookup, KeyLookupDone};
+use crate::task::producers::LoadedProducers;
 
 /// Bytes read by one scrub step, which occupies the disk for a few milliseconds.
 pub(crate) const SCRUB_STEP_BYTES: u64 = 1024 * 1024;

@@ -1,6 +1,5 @@
-//! Applies the archive's head to a partition: the log start that clients see, and the deletion of local copies.
+//! Applies the archive's head to a partition: the check before it leads, and the deletion of local copies.
 
-use std::ops::Range;
 use std::sync::Arc;
 
 use quire_engine::controller::image::mirrors::MirrorState;
@@ -11,55 +10,15 @@ use quire_host::clock::Now;
 use quire_protocol::archive::ArchiveHead;
 use quire_protocol::topic_config::Sync;
 use quire_protocol::{Offset, Timestamp, command, sentence};
-use quire_storage::{LogReader, Residency};
+use quire_storage::Residency;
 
-use crate::assigner::assignment::{Assignment, Election};
+use crate::assignment::{Assignment, Election};
 use crate::error::RequestError;
-use crate::handle::PartitionHandle;
-use crate::partition::state::{PartitionCore, retention_clocks};
-
-impl PartitionHandle {
-    /// Returns the log start that clients see. The records between it and the reader's log start are only in the archive.
-    pub fn log_start(&self) -> Offset {
-        // The local start is loaded first, because a head is published before any deletion that relies on it.
-        let local = self.reader().log_start();
-        self.archive().map_or(local, |archive| archive.log_start(local).min(self.reader().high_watermark()))
-    }
-
-    /// Returns the archive's head, as the shard has applied it.
-    pub fn archive_head(&self) -> Option<Arc<ArchiveHead>> {
-        self.archive()?.head.clone()
-    }
-
-    /// Whether this broker leads with a log that continues [`PartitionHandle::archive_head`]. A damaged only replica leads without one.
-    pub fn is_continuing_archive(&self) -> bool {
-        let continues = |head: Arc<ArchiveHead>| {
-            self.reader().end_offset() >= head.end && !self.contradicts_archive(&head)
-        };
-        self.role().is_leading && self.archive_head().is_none_or(continues)
-    }
-
-    /// Whether the log has another record before the end of `head` than the archive.
-    pub fn contradicts_archive(&self, head: &ArchiveHead) -> bool {
-        has_other_epoch(self.reader(), head)
-    }
-
-    /// Whether [`PartitionHandle::trim`] stops at the head's start, which the controller must raise first.
-    pub fn is_trimmed_by_archive(&self) -> bool {
-        self.archive().is_some_and(|archive| archive.deletable_end().is_some())
-    }
-}
-
-impl Assignment {
-    /// Returns the archived offsets, if the topic is whole on disk. A salvage must leave no gap in them.
-    pub(crate) fn refillable_offsets(&self) -> Range<Offset> {
-        let whole = self.archive.as_ref().filter(|archive| archive.policy.is_whole_on_disk);
-        whole.map_or(Offset::ZERO..Offset::ZERO, |archive| archive.start()..archive.end())
-    }
-}
+use crate::handle::archived::has_other_epoch;
+use crate::replica::{PartitionCore, retention_clocks};
 
 impl PartitionCore {
-    /// As [`PartitionHandle::log_start`].
+    /// As [`crate::PartitionHandle::log_start`].
     pub(crate) fn log_start(&self) -> Offset {
         let local = self.log.start_offset();
         self.archive.as_ref().map_or(local, |archive| archive.log_start(local).min(self.log.high_watermark()))
@@ -171,15 +130,4 @@ impl PartitionCore {
         self.log.retain_copied(end, retention_clocks(now), retention, archive.policy.local_retention_bytes);
         true
     }
-}
-
-fn has_other_epoch(log: &LogReader, head: &ArchiveHead) -> bool {
-    let epochs = log.epochs();
-    let end = log.end_offset();
-    let has_last =
-        log.log_start() < head.end && head.end <= end && epochs.epoch_at(Offset(head.end.0 - 1)).is_some();
-    let own = epochs.end_offset_for(head.leader_epoch, end);
-    head.chain.is_some()
-        && has_last
-        && own.is_none_or(|(epoch, end)| epoch != head.leader_epoch || end < head.end)
 }

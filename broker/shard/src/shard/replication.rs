@@ -8,13 +8,13 @@ use quire_protocol::replicate::{Follow, FollowerMessage, LeaderMessage};
 use quire_protocol::{BrokerId, ErrorCode, LeaderEpoch, TopicPartition, limits};
 use rustc_hash::FxHashMap;
 
-use crate::Shard;
-use crate::event_loop::event::{Event, FetchedFrames, Outgoing};
+use crate::event::{Event, FetchedFrames, Outgoing};
 use crate::follower::credit::{CreditPool, CreditWindow};
 use crate::link::Uplink;
 use crate::partition::Partition;
-use crate::partition::state::Outbound;
-use crate::slots::Slot;
+use crate::replica::outbound::Outbound;
+use crate::shard::Shard;
+use crate::shard::slots::Slot;
 
 #[derive(Debug)]
 pub(crate) struct FollowedLeaders {
