@@ -4,7 +4,7 @@
 //! blocking disk work to the flushers, and sends the replies that are due. Producers on one partition thus
 //! share a write and a sync, and one lock guards a whole shard.
 //!
-//! The crate's README has a picture of the loop, and says which folder has which subject. The crate is internal to the broker, and any
+//! The crate's README has a picture of the loop, and lists the floors of its modules. The crate is internal to the broker, and any
 //! release may change it.
 #![forbid(unsafe_code)]
 

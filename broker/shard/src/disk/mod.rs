@@ -1,5 +1,5 @@
-//! Blocking disk work, which other threads do so that shards do not wait: each [`task`] runs on a thread of [`flush`], or in the
-//! [`journal_writer`]. [`health`] tracks whether the broker can write.
+//! The threads for blocking disk work, so that shards do not wait. Each [task](crate::task) runs on a thread of [`flush`], or in the
+//! [`journal_writer`].
 
 pub(crate) mod flush;
 pub(crate) mod journal_writer;

@@ -28,11 +28,11 @@ use crate::follower::credit::CreditPool;
 use crate::lookup::Partitions;
 use crate::maintenance::idle::CHECKPOINTS_PER_CHECK;
 use crate::maintenance::producer_memory::ProducerBudget;
-use crate::maintenance::recovery_budget::{RecoveryBacklog, RecoveryBudget};
+use crate::maintenance::recovery_budget::RecoveryBudget;
 use crate::maintenance::scrubbing::ScrubOptions;
 use crate::metrics::ShardMetrics;
 use crate::replica::limits::Limits;
-use crate::shard::Shard;
+use crate::shard::{Budgets, Shard};
 use crate::store::Store;
 
 /// Settings for a broker's shards.
@@ -97,14 +97,6 @@ struct ShardThread {
     thread: JoinHandle<()>,
 }
 
-/// The budgets that all shards share.
-struct Budgets {
-    producers: Arc<ProducerBudget>,
-    recovery: Arc<RecoveryBudget>,
-    credit: Arc<CreditPool>,
-    open_segments: OpenSegments,
-}
-
 impl Shards {
     /// Starts shards and flushers, and begins to follow the metadata. Partitions are opened from here on;
     /// [`Partitions::wait_all_open`] waits for them. Must be called on a tokio runtime.
@@ -125,6 +117,7 @@ impl Shards {
         }
         let (queue, flushers) = Flushers::start(flusher_count, opener_count, &options.metrics, &health)?;
         let budgets = Budgets {
+            floor: options.floor.clone(),
             producers: ProducerBudget::new(options.producer_bytes, options.shards),
             recovery: RecoveryBudget::new(options.shards),
             credit: CreditPool::new(options.fetch_bytes),
@@ -219,11 +212,7 @@ fn start_shard(
         ..Limits::default()
     };
     let mut shard = Shard::new(now, options.broker, store, options.retention_interval, limits, metrics);
-    shard.floor.clone_from(&options.floor);
-    shard.open_segments = Some(budgets.open_segments.clone());
-    shard.limit_producers(Arc::clone(&budgets.producers));
-    shard.backlog = RecoveryBacklog::new(Arc::clone(&budgets.recovery));
-    shard.replication.credit_pool = Arc::clone(&budgets.credit);
+    shard.use_budgets(budgets);
     if let Some(journal) = &options.journal {
         shard.use_journal(journal.clone());
     }

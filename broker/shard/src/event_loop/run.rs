@@ -158,7 +158,7 @@ impl EventLoop {
 
             self.collect_events();
             self.thread_wakes_at = self.shard.deadline().expect("retention always has a deadline");
-            if self.shard.closing.is_some() {
+            if self.shard.is_closing() {
                 self.thread_wakes_at = self.thread_wakes_at.min(ended + CLOSING_CHECK_INTERVAL);
             }
             if self.events.is_empty() && self.thread_wakes_at > ended {
@@ -172,7 +172,7 @@ impl EventLoop {
         self.collect_events();
         let now = self.clock.now();
         let is_due = self.shard.deadline().is_some_and(|deadline| deadline <= now.time);
-        if is_due || self.shard.closing.is_some() {
+        if is_due || self.shard.is_closing() {
             return AfterRound::WakeThread;
         }
 

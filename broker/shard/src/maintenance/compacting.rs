@@ -6,11 +6,7 @@
 
 use std::collections::VecDeque;
 
-use quire_host::clock::Now;
 use quire_protocol::TopicPartition;
-
-use crate::shard::Shard;
-use crate::shard::slots::Slot;
 
 /// A shard's progress through one compaction pass over its logs.
 #[derive(Debug, Default)]
@@ -34,31 +30,26 @@ impl CompactionPass {
             }
         }
     }
-}
 
-impl Shard {
-    /// Starts the next compaction that is due, unless one is running.
-    pub(crate) fn compact_next(&mut self, now: Now) {
-        if let Some(current) = self.compacting.current {
-            if let Some(Slot::Open { partition, end: None }) = self.slots.get(&current)
-                && partition.is_compacting()
-            {
-                return;
-            }
-            self.compacting.current = None;
+    pub(crate) fn current(&self) -> Option<TopicPartition> {
+        self.current
+    }
+
+    /// Ends the current log's turn, and returns the next log to visit.
+    pub(crate) fn next_log(&mut self) -> Option<TopicPartition> {
+        self.current = None;
+        self.waiting.pop_front()
+    }
+
+    pub(crate) fn may_merge(&self) -> bool {
+        self.merged.is_none()
+    }
+
+    /// Records that a log has started a split, a compaction or a merge.
+    pub(crate) fn on_started(&mut self, id: TopicPartition, is_merge: bool) {
+        if is_merge {
+            self.merged = Some(id);
         }
-        while let Some(id) = self.compacting.waiting.pop_front() {
-            let Some(Slot::Open { partition, end: None }) = self.slots.get_mut(&id) else { continue };
-            let is_split = partition.split(now);
-            let is_merge = !is_split && !partition.shared().config().cleanup.compacts();
-            if is_split || !(is_merge && self.compacting.merged.is_some()) && partition.compact(now) {
-                if is_merge {
-                    self.compacting.merged = Some(id);
-                }
-                self.compacting.current = Some(id);
-                self.mark_dirty(id);
-                return;
-            }
-        }
+        self.current = Some(id);
     }
 }

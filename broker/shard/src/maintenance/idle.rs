@@ -12,12 +12,10 @@ use std::time::Duration;
 
 use quire_engine::Time;
 use quire_protocol::TopicPartition;
-use quire_storage::{Log, ResourceShortage};
+use quire_storage::Log;
 use rustc_hash::FxHashSet;
 
 use crate::maintenance::recovery_budget::UNIT_BYTES;
-use crate::shard::Shard;
-use crate::shard::slots::Slot;
 
 /// A broker's shards together checkpoint at most so many idle logs between two retention checks.
 pub(crate) const CHECKPOINTS_PER_CHECK: u32 = 200;
@@ -51,6 +49,12 @@ impl IdleLogs {
         let checkpoints = Turns { pause, ..Turns::default() };
         let markers = Turns { pause: pause / MARKERS_PER_CHECKPOINT, ..Turns::default() };
         IdleLogs { open_logs_max, surplus: 0, checkpoints, markers }
+    }
+
+    /// Starts a retention check. If the process is out of descriptors, all idle logs must close their files.
+    pub(crate) fn start_check(&mut self, open_logs: usize, is_exhausted: bool) {
+        let allowed = if is_exhausted { 0 } else { self.open_logs_max };
+        self.surplus = open_logs.saturating_sub(allowed);
     }
 
     /// Returns whether a log that has been idle for `idle_time` should write a checkpoint.
@@ -88,48 +92,17 @@ impl Turns {
     }
 
     /// Returns the log whose turn has come. It may have become busy again, and then the next one gets the turn.
-    fn take_due(&mut self, now: Time) -> Option<TopicPartition> {
+    pub(crate) fn take_due(&mut self, now: Time) -> Option<TopicPartition> {
         let id = self.queue.pop_front_if(|_| self.next_turn <= now)?;
         self.queued.remove(&id);
         Some(id)
     }
 
-    fn on_turn(&mut self, now: Time) {
+    pub(crate) fn on_turn(&mut self, now: Time) {
         self.next_turn = now + self.pause;
     }
 
     fn deadline(&self) -> Option<Time> {
         (!self.queue.is_empty()).then_some(self.next_turn)
-    }
-}
-
-impl Shard {
-    /// Starts a retention check: finds out how many logs should give up their descriptors.
-    pub(crate) fn start_idle_check(&mut self) {
-        let is_open =
-            |slot: &&Slot| matches!(slot, Slot::Open { partition, .. } if partition.has_open_file());
-        let open_logs = self.slots.values().filter(is_open).count();
-        let is_exhausted = self.shortages.values().any(|shortage| *shortage == ResourceShortage::Resources);
-        let allowed = if is_exhausted { 0 } else { self.idle.open_logs_max };
-        self.idle.surplus = open_logs.saturating_sub(allowed);
-    }
-
-    /// Closes or marks the waiting logs whose turn has come.
-    pub(crate) fn serve_due_idle_logs(&mut self, now: Time) {
-        while let Some(id) = self.idle.checkpoints.take_due(now) {
-            if let Some(Slot::Open { partition, end: None }) = self.slots.get_mut(&id)
-                && partition.close_files_if_unused()
-            {
-                self.idle.checkpoints.on_turn(now);
-                self.mark_dirty(id);
-            }
-        }
-        while let Some(id) = self.idle.markers.take_due(now) {
-            if let Some(Slot::Open { partition, end: None }) = self.slots.get_mut(&id) {
-                partition.request_synced_marker();
-                self.idle.markers.on_turn(now);
-                self.mark_dirty(id);
-            }
-        }
     }
 }

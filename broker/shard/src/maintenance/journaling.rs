@@ -10,7 +10,6 @@ use quire_protocol::TopicPartition;
 use quire_storage::{Journal, WriteBack};
 use rustc_hash::FxHashMap;
 
-use crate::shard::Shard;
 use crate::task::Task;
 
 /// How often an idle shard checks how far other shards have moved the ring.
@@ -28,6 +27,10 @@ pub(crate) struct JournaledLogs {
 }
 
 impl JournaledLogs {
+    pub(crate) fn use_journal(&mut self, journal: Journal) {
+        self.journal = Some(journal);
+    }
+
     pub(crate) fn journal(&self) -> Option<&Journal> {
         self.journal.as_ref()
     }
@@ -72,11 +75,4 @@ impl JournaledLogs {
 
 fn write_back_task(write_back: WriteBack) -> (TopicPartition, Task) {
     (write_back.partition(), Task::WriteBack(write_back))
-}
-
-impl Shard {
-    /// Makes the logs that are opened from now on use the broker's journal.
-    pub fn use_journal(&mut self, journal: Journal) {
-        self.journaled.journal = Some(journal);
-    }
 }

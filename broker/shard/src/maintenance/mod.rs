@@ -1,4 +1,6 @@
-//! The work that no request asks for. Each module has the schedule of one kind of work, and the methods of the shard that start it.
+//! The work that no request asks for. Each module has the schedule of one kind of work.
+//!
+//! A schedule only names the logs that are due. The shard starts their work.
 
 pub(crate) mod compacting;
 pub(crate) mod idle;

@@ -3,17 +3,14 @@
 //! The shards share one count. While it exceeds the budget, each shard that holds more than an equal share evicts, so a single busy
 //! shard can use the memory that the others leave.
 
+use std::fmt::Display;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use quire_engine::Time;
-use quire_engine::producer::{Eviction, plan_evictions};
-use quire_host::clock::Now;
 use quire_protocol::limits;
 
 use crate::metrics::ShardMetrics;
-use crate::shard::Shard;
-use crate::shard::slots::Slot;
 
 /// An eviction frees the excess and this fraction of a shard's share, because it visits all producers of the shard.
 const HEADROOM_DIVISOR: usize = 8;
@@ -59,6 +56,43 @@ impl ProducerMemory {
         self.used = self.used + after - before;
     }
 
+    /// Replaces the whole count. Producers may have become evictable since the last one.
+    pub(crate) fn on_recounted(&mut self, used: usize, metrics: &ShardMetrics) {
+        self.update(self.used, used, metrics);
+        self.retry_above = 0;
+    }
+
+    /// Returns whether an eviction is worth a try: the broker is beyond its budget, and this shard beyond its share.
+    pub(crate) fn should_evict(&self) -> bool {
+        self.excess() > 0 && self.used > self.retry_above
+    }
+
+    /// Returns how many bytes an eviction must free, if any.
+    pub(crate) fn bytes_to_evict(&self) -> Option<usize> {
+        let excess = self.excess();
+        (excess > 0).then(|| excess + self.headroom())
+    }
+
+    /// Delays the next eviction if the last one has not freed enough. Call it after the recount.
+    pub(crate) fn on_evicted(&mut self) {
+        if self.excess() > 0 {
+            self.retry_above = self.used + self.headroom();
+        }
+    }
+
+    /// Logs that producers were evicted, unless a recent warning has reported that.
+    pub(crate) fn warn_of_eviction(&mut self, now: Time, evicted: usize, most_from: &impl Display) {
+        if self.warned_at.is_some_and(|at| now.since(at) < limits::PRODUCER_IDLE_TIME) {
+            return;
+        }
+        self.warned_at = Some(now);
+        tracing::warn!(
+            partition = %most_from, evicted, budget_bytes = self.budget.bytes,
+            "producers were evicted for lack of memory, most of them from this partition: a batch that one of them sends again can \
+             be stored twice. Reuse producers, or raise the broker's memory limit"
+        );
+    }
+
     fn headroom(&self) -> usize {
         self.budget.bytes / self.budget.shards / HEADROOM_DIVISOR
     }
@@ -69,68 +103,6 @@ impl ProducerMemory {
         match beyond_share {
             0 => 0,
             _ => beyond_share.min(self.budget.used.load(Ordering::Relaxed).saturating_sub(self.budget.bytes)),
-        }
-    }
-}
-
-impl Shard {
-    /// Makes the shard's producer state count against this budget.
-    pub(crate) fn limit_producers(&mut self, budget: Arc<ProducerBudget>) {
-        self.producer_memory = ProducerMemory::new(budget);
-    }
-
-    /// Counts all partitions again, which drops those that were closed. Producers may have become evictable meanwhile.
-    pub(crate) fn recount_producer_memory(&mut self) {
-        let mut used = 0;
-        for slot in self.slots.values_mut() {
-            if let Slot::Open { partition, .. } = slot {
-                used += partition.recount_producer_bytes().1;
-            }
-        }
-        self.producer_memory.update(self.producer_memory.used, used, &self.metrics);
-        self.producer_memory.retry_above = 0;
-    }
-
-    /// Evicts producers if the broker is beyond its budget, and this shard beyond its share.
-    pub(crate) fn evict_producers(&mut self, now: Now) {
-        if self.producer_memory.excess() == 0 || self.producer_memory.used <= self.producer_memory.retry_above
-        {
-            return;
-        }
-        self.recount_producer_memory();
-        let (excess, headroom) = (self.producer_memory.excess(), self.producer_memory.headroom());
-        if excess == 0 {
-            return;
-        }
-        let held = self.slots.iter().filter_map(|(id, slot)| match slot {
-            Slot::Open { partition, .. } => Some((*id, partition.evictable_producer_bytes())),
-            _ => None,
-        });
-        let plan = plan_evictions(held, excess + headroom);
-        let mut evicted = 0;
-        for Eviction { partition: id, owner, bytes } in plan.iter().copied() {
-            if let Some(Slot::Open { partition, .. }) = self.slots.get_mut(&id) {
-                evicted += partition.evict_producers(owner, bytes);
-            }
-        }
-        self.recount_producer_memory();
-        if self.producer_memory.excess() > 0 {
-            self.producer_memory.retry_above = self.producer_memory.used + headroom;
-        }
-        self.metrics.producers_evicted.increment(evicted as u64);
-        let is_due =
-            self.producer_memory.warned_at.is_none_or(|at| now.time.since(at) >= limits::PRODUCER_IDLE_TIME);
-        if let Some(largest) = plan.iter().max_by_key(|eviction| eviction.bytes)
-            && let Some(Slot::Open { partition, .. }) = self.slots.get(&largest.partition)
-            && evicted > 0
-            && is_due
-        {
-            self.producer_memory.warned_at = Some(now.time);
-            tracing::warn!(
-                partition = %partition.shared(), evicted, budget_bytes = self.producer_memory.budget.bytes,
-                "producers were evicted for lack of memory, most of them from this partition: a batch that one of them sends again can \
-                 be stored twice. Reuse producers, or raise the broker's memory limit"
-            );
         }
     }
 }

@@ -16,9 +16,6 @@ use quire_engine::Time;
 use quire_protocol::{TopicPartition, limits};
 use rustc_hash::FxHashMap;
 
-use crate::shard::Shard;
-use crate::shard::slots::Slot;
-
 /// A single busy log stays within this by itself.
 const TARGET_BYTES: u64 = limits::CHECKPOINT_INTERVAL_BYTES;
 /// With 300 equally busy logs, a checkpoint then covers about 3 MiB.
@@ -93,7 +90,7 @@ impl RecoveryBacklog {
     }
 
     /// Returns the next log that must write a checkpoint, and stops counting its bytes.
-    fn take_due(&mut self, now: Time) -> Option<TopicPartition> {
+    pub(crate) fn take_due(&mut self, now: Time) -> Option<TopicPartition> {
         if self.deadline()? > now {
             return None;
         }
@@ -106,19 +103,6 @@ impl RecoveryBacklog {
     fn exceeds(&self, limit: u64) -> bool {
         self.bytes > limit / u64::from(self.budget.shards)
             && self.budget.used_bytes.load(Ordering::Relaxed) > limit
-    }
-}
-
-impl Shard {
-    /// Requests the checkpoints that keep the broker within its budget.
-    pub(crate) fn request_due_checkpoints(&mut self, now: Time) {
-        while let Some(id) = self.backlog.take_due(now) {
-            if let Some(Slot::Open { partition, .. }) = self.slots.get_mut(&id) {
-                partition.listed_backlog_bytes = 0;
-                partition.request_checkpoint();
-                self.mark_dirty(id);
-            }
-        }
     }
 }
 

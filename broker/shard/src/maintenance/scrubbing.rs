@@ -5,14 +5,10 @@
 use std::time::Duration;
 
 use quire_engine::Time;
-use quire_host::clock::Now;
 use quire_protocol::{PartitionIndex, TopicId, TopicPartition};
-use quire_storage::{Scrub, ScrubStepResult};
+use quire_storage::{LogReader, Scrub};
 
-use crate::handle::is_damage;
-use crate::shard::Shard;
-use crate::shard::slots::Slot;
-use crate::task::{SCRUB_STEP_BYTES, ScrubDone, ScrubStep};
+use crate::task::ScrubStep;
 
 /// Sorts before every other partition.
 const LOWEST_PARTITION: TopicPartition =
@@ -51,8 +47,30 @@ impl ScrubSchedule {
         self.due
     }
 
+    /// Returns the lowest partition that the current pass has not finished. The shard need not have it.
+    pub(crate) fn next_partition(&self) -> TopicPartition {
+        self.at.map_or(LOWEST_PARTITION, |(partition, _)| partition)
+    }
+
+    /// Returns the next step in this log. No other step is due until its result arrives.
+    pub(crate) fn start_step(&mut self, partition: TopicPartition, reader: LogReader) -> ScrubStep {
+        let begun = self.at.filter(|(id, _)| *id == partition).map(|(_, scrub)| scrub);
+        self.due = None;
+        ScrubStep { partition, reader, scrub: begun.unwrap_or_default() }
+    }
+
+    pub(crate) fn stop(&mut self) {
+        self.due = None;
+    }
+
     /// Schedules the next step after one that read `bytes`. `rest` is where that partition continues.
-    fn on_step_done(&mut self, now: Time, partition: TopicPartition, bytes: u64, rest: Option<Scrub>) {
+    pub(crate) fn on_step_done(
+        &mut self,
+        now: Time,
+        partition: TopicPartition,
+        bytes: u64,
+        rest: Option<Scrub>,
+    ) {
         let nanos = u128::from(bytes) * 1_000_000_000 / u128::from(self.options.bytes_per_second);
         let pause = Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX)).max(STEP_PAUSE_MIN);
         self.due = Some(now + pause);
@@ -60,7 +78,7 @@ impl ScrubSchedule {
         self.at = Some(rest.map_or((next_partition_id(partition), Scrub::new()), |rest| (partition, rest)));
     }
 
-    fn on_pass_done(&mut self, now: Time) {
+    pub(crate) fn on_pass_done(&mut self, now: Time) {
         let due = (self.began + self.options.interval).max(now + STEP_PAUSE_MIN);
         self.due = Some(due);
         self.began = due;
@@ -78,56 +96,4 @@ fn next_partition_id(id: TopicPartition) -> TopicPartition {
         }
     }
     next
-}
-
-impl Shard {
-    /// Starts scrubbing, which is off until this is called.
-    pub fn scrub(&mut self, now: Now, options: ScrubOptions) {
-        self.scrubbing = ScrubSchedule::start(now.time, options);
-    }
-
-    /// Returns the next piece of a log to check for damage, if a check is due.
-    pub fn take_scrub(&mut self, now: Now) -> Option<ScrubStep> {
-        let scrubbing = self.scrubbing.as_mut()?;
-        scrubbing.due.filter(|due| *due <= now.time)?;
-        if self.closing.is_some() {
-            scrubbing.due = None;
-            return None;
-        }
-        let from = scrubbing.at.map(|(partition, _)| partition);
-        let found =
-            self.slots.iter_from(from.unwrap_or(LOWEST_PARTITION)).find_map(|(id, slot)| match slot {
-                Slot::Open { partition, end: None } => Some((*id, partition.scrub_reader()?)),
-                _ => None,
-            });
-        let Some((partition, reader)) = found else {
-            scrubbing.on_pass_done(now.time);
-            return None;
-        };
-        let begun = scrubbing.at.filter(|(id, _)| *id == partition).map(|(_, scrub)| scrub);
-        scrubbing.due = None;
-        Some(ScrubStep { partition, reader, scrub: begun.unwrap_or_else(Scrub::new) })
-    }
-
-    /// Handles the result of checking one piece of a log for damage.
-    pub(crate) fn on_scrubbed(&mut self, now: Now, done: ScrubDone) {
-        let ScrubDone { partition: id, result } = done;
-        let (bytes, rest) = match &result {
-            Ok(ScrubStepResult { bytes, rest }) => (*bytes, *rest),
-            Err((_, rest)) => (SCRUB_STEP_BYTES, *rest),
-        };
-        self.metrics.scrubbed_bytes.increment(if result.is_ok() { bytes } else { 0 });
-        if let Some(scrubbing) = &mut self.scrubbing {
-            scrubbing.on_step_done(now.time, id, bytes, rest);
-        }
-        let Err((error, _)) = result else { return };
-        let Some(Slot::Open { partition, .. }) = self.slots.get_mut(&id) else { return };
-        if !is_damage(&error, partition.shared().is_replicated()) {
-            tracing::error!(partition = %partition.shared(), %error, "cannot read the log to check it");
-            return;
-        }
-        self.metrics.scrub_damage.increment(1);
-        partition.on_read_error(now, "reading it again", &error);
-        self.mark_dirty(id);
-    }
 }

@@ -1,11 +1,11 @@
 //! One partition on the shard that owns it: its log, and this broker's role in it.
 //!
 //! ```text
-//!              ┌── Leading:   batches in, replies out          (leading.rs)
-//!   Partition ─┼── Following: frames in, progress out          (following.rs)
-//!      │       ├── Resuming:  elected, and behind the archive  (resuming.rs)
+//!              ┌── Leading:   batches in, replies out          (leader/)
+//!   Partition ─┼── Following: frames in, progress out          (follower/)
+//!      │       ├── Resuming:  elected, and behind the archive  (leader/resuming.rs)
 //!      │       └── Idle:      no leader, or none known
-//!      └── Core: the log, its health, its running jobs         (core.rs)
+//!      └── Core: the log, its health, its running jobs         (replica/)
 //! ```
 //! A role lasts for one leader epoch. The next role waits while the log is being truncated.
 

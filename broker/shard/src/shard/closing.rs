@@ -20,13 +20,13 @@ pub(crate) enum CloseReason {
 }
 
 #[derive(Debug)]
-pub(crate) struct ShardShutdown {
-    pub(crate) done: Option<oneshot::Sender<Closed>>,
+pub(super) struct ShardShutdown {
+    pub(super) done: Option<oneshot::Sender<Closed>>,
     closed: Closed,
 }
 
 impl Shard {
-    pub(crate) fn close(&mut self, done: oneshot::Sender<Closed>) {
+    pub(super) fn close(&mut self, done: oneshot::Sender<Closed>) {
         let held: Vec<TopicPartition> = self.slots.keys().copied().collect();
         let is_to_close = |slot: &&Slot| match slot {
             Slot::Opening { end, .. } | Slot::Open { end, .. } => end.is_none(),
@@ -41,7 +41,7 @@ impl Shard {
 
     /// Starts closing a partition. The first reason stays: a removal that arrives while the shard is closing
     /// is not confirmed, and the next start performs it.
-    pub(crate) fn close_partition(&mut self, id: TopicPartition, ending: CloseReason) {
+    pub(super) fn close_partition(&mut self, id: TopicPartition, ending: CloseReason) {
         match self.slots.get_mut(&id) {
             Some(Slot::Open { end: Some(first), .. } | Slot::Opening { end: Some(first), .. }) => {
                 if let (CloseReason::Remove(senders), CloseReason::Remove(more)) = (first, ending) {
@@ -70,7 +70,7 @@ impl Shard {
     }
 
     /// Releases a closing partition that has no running job.
-    pub(crate) fn release_if_idle(&mut self, id: TopicPartition, tasks: &mut Vec<(TopicPartition, Task)>) {
+    pub(super) fn release_if_idle(&mut self, id: TopicPartition, tasks: &mut Vec<(TopicPartition, Task)>) {
         let Some(Slot::Open { mut partition, end: Some(end) }) = self.slots.remove(&id) else {
             unreachable!("only an open partition that is closing is released");
         };
@@ -95,7 +95,7 @@ impl Shard {
         }
     }
 
-    pub(crate) fn on_log_closed(&mut self, id: TopicPartition, result: &Result<(), CloseError>) {
+    pub(super) fn on_log_closed(&mut self, id: TopicPartition, result: &Result<(), CloseError>) {
         let closed = match self.slots.remove(&id) {
             Some(Slot::Closing { shared }) => {
                 shared.publish_state(PartitionState::Closed);
@@ -112,7 +112,7 @@ impl Shard {
         }
     }
 
-    pub(crate) fn finish_close(&mut self) {
+    pub(super) fn finish_close(&mut self) {
         let Some(closing) = &mut self.closing else { return };
         if !self.slots.is_empty() {
             return;
@@ -124,23 +124,23 @@ impl Shard {
     }
 }
 
-pub(crate) fn deleted_error() -> RequestError {
+pub(super) fn deleted_error() -> RequestError {
     RequestError::new(ErrorCode::UnknownTopic, "the topic was deleted")
 }
 
-pub(crate) fn closing_error(end: &CloseReason) -> RequestError {
+pub(super) fn closing_error(end: &CloseReason) -> RequestError {
     match end {
         CloseReason::Remove(_) => deleted_error(),
         CloseReason::Close => RequestError::shutting_down(),
     }
 }
 
-pub(crate) fn confirm_closed(end: CloseReason, shared: &SharedPartition) {
+pub(super) fn confirm_closed(end: CloseReason, shared: &SharedPartition) {
     shared.publish_state(PartitionState::Closed);
     confirm_removal(end);
 }
 
-pub(crate) fn confirm_removal(end: CloseReason) {
+pub(super) fn confirm_removal(end: CloseReason) {
     if let CloseReason::Remove(senders) = end {
         for done in senders {
             // The assigner is waiting, unless the broker is shutting down.

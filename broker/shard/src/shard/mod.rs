@@ -2,10 +2,10 @@
 //!
 //! A partition does not know its shard. It returns tasks and outbound messages, and the shard passes them on.
 
-pub(crate) mod closing;
+mod closing;
 pub(crate) mod maintenance;
 pub(crate) mod opening;
-pub(crate) mod replication;
+mod replication;
 pub(crate) mod slots;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,11 +16,12 @@ use quire_engine::Time;
 use quire_engine::replication::Progress;
 use quire_host::clock::Now;
 use quire_protocol::{BrokerId, TopicPartition};
-use quire_storage::{JobDone, OpenSegments, ResourceShortage, SpaceFloor};
+use quire_storage::{JobDone, Journal, OpenSegments, ResourceShortage, SpaceFloor};
 
 use crate::disk_health::WriteBlocker;
 use crate::error::RequestError;
 use crate::event::Event;
+use crate::follower::credit::CreditPool;
 use crate::leader::linger::Lingers;
 use crate::maintenance::compacting::CompactionPass;
 use crate::maintenance::idle::IdleLogs;
@@ -41,7 +42,7 @@ use crate::task::{Task, TaskDone};
 /// A partition's deadline that is at least this far away is not cancelled or postponed.
 const KEPT_DEADLINE_DISTANCE_MIN: Duration = Duration::from_secs(1);
 
-/// The state of one shard. It is synchronous and reads no clock.
+/// The state of one shard. It is synchronous and reads no clock. Outside this module, only the crate's tests use its fields.
 #[derive(Debug)]
 pub struct Shard {
     broker: BrokerId,
@@ -54,7 +55,7 @@ pub struct Shard {
     /// When partitions must be processed even if no event arrives.
     deadlines: BTreeSet<(Time, TopicPartition)>,
     /// The resource that each blocked log is short of. Outlives a reopening of the log.
-    pub(crate) shortages: BTreeMap<TopicPartition, ResourceShortage>,
+    shortages: BTreeMap<TopicPartition, ResourceShortage>,
     retention_interval: Duration,
     pub(crate) retention_due: Time,
     /// The logs that the running retention check has yet to visit, the next one last.
@@ -62,16 +63,25 @@ pub struct Shard {
     pub(crate) scrubbing: Option<ScrubSchedule>,
     /// Whether a log has found new holes since the thread last asked.
     has_new_holes: bool,
-    pub(crate) compacting: CompactionPass,
+    compacting: CompactionPass,
     lingers: Lingers,
-    pub(crate) journaled: JournaledLogs,
+    journaled: JournaledLogs,
     pub(crate) idle: IdleLogs,
-    pub(crate) backlog: RecoveryBacklog,
-    pub(crate) floor: Option<SpaceFloor>,
-    pub(crate) open_segments: Option<OpenSegments>,
+    backlog: RecoveryBacklog,
+    floor: Option<SpaceFloor>,
+    open_segments: Option<OpenSegments>,
     pub(crate) producer_memory: ProducerMemory,
-    pub(crate) closing: Option<ShardShutdown>,
+    closing: Option<ShardShutdown>,
     pub(crate) metrics: Arc<ShardMetrics>,
+}
+
+/// The budgets that all shards of a broker share.
+pub(crate) struct Budgets {
+    pub(crate) floor: Option<SpaceFloor>,
+    pub(crate) producers: Arc<ProducerBudget>,
+    pub(crate) recovery: Arc<RecoveryBudget>,
+    pub(crate) credit: Arc<CreditPool>,
+    pub(crate) open_segments: OpenSegments,
 }
 
 impl Shard {
@@ -109,6 +119,20 @@ impl Shard {
             closing: None,
             metrics,
         }
+    }
+
+    /// Makes the logs that are opened from now on use the broker's journal.
+    pub fn use_journal(&mut self, journal: Journal) {
+        self.journaled.use_journal(journal);
+    }
+
+    /// Makes the shard count against the budgets of its broker. Call it before the first event.
+    pub(crate) fn use_budgets(&mut self, budgets: &Budgets) {
+        self.floor.clone_from(&budgets.floor);
+        self.open_segments = Some(budgets.open_segments.clone());
+        self.producer_memory = ProducerMemory::new(Arc::clone(&budgets.producers));
+        self.backlog = RecoveryBacklog::new(Arc::clone(&budgets.recovery));
+        self.replication.credit_pool = Arc::clone(&budgets.credit);
     }
 
     /// Applies one event. Appends, jobs and replies follow at the end of the round.
@@ -308,6 +332,11 @@ impl Shard {
         }
     }
 
+    /// Returns whether the shard has started to close.
+    pub(crate) fn is_closing(&self) -> bool {
+        self.closing.is_some()
+    }
+
     /// Returns whether the shard has finished closing.
     pub fn is_closed(&self) -> bool {
         self.closing.as_ref().is_some_and(|closing| closing.done.is_none())
@@ -333,7 +362,7 @@ impl Shard {
         }
     }
 
-    pub(crate) fn mark_dirty(&mut self, id: TopicPartition) {
+    fn mark_dirty(&mut self, id: TopicPartition) {
         if let Some(Slot::Open { partition, .. }) = self.slots.get_mut(&id)
             && !std::mem::replace(&mut partition.is_touched, true)
         {

@@ -30,7 +30,7 @@ pub(crate) enum OpenRecovery {
 }
 
 impl Shard {
-    pub(crate) fn open(&mut self, shared: Arc<SharedPartition>, tasks: &mut Vec<(TopicPartition, Task)>) {
+    pub(super) fn open(&mut self, shared: Arc<SharedPartition>, tasks: &mut Vec<(TopicPartition, Task)>) {
         let id = shared.id;
         if self.closing.is_some() {
             shared.publish_state(PartitionState::Closed);
@@ -41,7 +41,7 @@ impl Shard {
         assert!(earlier.is_none(), "a partition is assigned once");
     }
 
-    pub(crate) fn open_task(&self, shared: &SharedPartition) -> Task {
+    pub(super) fn open_task(&self, shared: &SharedPartition) -> Task {
         let readers = shared.reader();
         Task::Open {
             disk: self.store.disk.clone(),
@@ -54,7 +54,7 @@ impl Shard {
     }
 
     /// Returns the options with which a partition's log is opened.
-    pub(crate) fn open_options(&self, shared: &SharedPartition) -> LogOptions {
+    pub(super) fn open_options(&self, shared: &SharedPartition) -> LogOptions {
         let options = log_options(&shared.config(), &shared.assignment(), &self.limits);
         let floor = match &self.floor {
             Some(floor) if quire_protocol::is_internal_topic(&shared.topic_name()) => {
@@ -66,7 +66,7 @@ impl Shard {
         LogOptions { journal: self.journaled.journal().cloned(), floor, open_segments, ..options }
     }
 
-    pub(crate) fn on_log_opened(
+    pub(super) fn on_log_opened(
         &mut self,
         now: Now,
         id: TopicPartition,
@@ -150,7 +150,7 @@ impl Shard {
 
     /// Handles a log that could not be opened. The replica is reported as suspect while the controller counts on it. After that, or once
     /// it is elected uncleanly, a new log replaces it.
-    pub(crate) fn on_open_failure(&mut self, id: TopicPartition, tasks: &mut Vec<(TopicPartition, Task)>) {
+    pub(super) fn on_open_failure(&mut self, id: TopicPartition, tasks: &mut Vec<(TopicPartition, Task)>) {
         let Some(Slot::Failed { shared, recovery }) = self.slots.get(&id) else { return };
         let shared = shared.clone();
         let recovery = *recovery;
@@ -185,7 +185,7 @@ impl Shard {
 
     /// Reopens a log after a resource shortage. The failed files get no more appends or syncs: unsynced
     /// records are rewritten to new files. The replica is suspect until it catches up. Reads continue.
-    pub(crate) fn reopen(&mut self, id: TopicPartition, tasks: &mut Vec<(TopicPartition, Task)>) {
+    pub(super) fn reopen(&mut self, id: TopicPartition, tasks: &mut Vec<(TopicPartition, Task)>) {
         let shared = self.take_open(id).shared().clone();
         shared.mark_suspect();
         tasks.push((id, self.open_task(&shared)));
@@ -193,7 +193,7 @@ impl Shard {
     }
 
     /// Opens an idle partition's log again after a repair. The replica has lost nothing, so it is not marked as suspect.
-    pub(crate) fn reopen_repaired(&mut self, id: TopicPartition, tasks: &mut Vec<(TopicPartition, Task)>) {
+    pub(super) fn reopen_repaired(&mut self, id: TopicPartition, tasks: &mut Vec<(TopicPartition, Task)>) {
         let shared = Arc::clone(self.take_open(id).shared());
         let options = self.open_options(&shared);
         let disk = self.store.disk.clone();
@@ -203,7 +203,7 @@ impl Shard {
     }
 
     /// Hands an idle partition's log to a thread that salvages it. It returns like a newly opened log.
-    pub(crate) fn salvage(&mut self, id: TopicPartition, tasks: &mut Vec<(TopicPartition, Task)>) {
+    pub(super) fn salvage(&mut self, id: TopicPartition, tasks: &mut Vec<(TopicPartition, Task)>) {
         let partition = self.take_open(id);
         let shared = partition.shared().clone();
         shared.mark_suspect();
@@ -222,7 +222,7 @@ impl Shard {
     }
 
     /// Ends the role of an open partition whose log is about to be replaced, and takes it out of its slot.
-    pub(crate) fn take_open(&mut self, id: TopicPartition) -> Box<Partition> {
+    pub(super) fn take_open(&mut self, id: TopicPartition) -> Box<Partition> {
         if let Some(Slot::Open { partition, .. }) = self.slots.get_mut(&id) {
             partition.end_current_role();
         }
@@ -240,7 +240,7 @@ impl Shard {
     }
 }
 
-pub(crate) fn report_recovery(partition: &SharedPartition, report: &RecoveryReport) {
+pub(super) fn report_recovery(partition: &SharedPartition, report: &RecoveryReport) {
     if let Some(damage) = &report.corruption {
         let damage = damage.to_string();
         match report.suspicion.is_damaged {

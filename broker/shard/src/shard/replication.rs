@@ -36,7 +36,7 @@ struct FollowedLeader {
 }
 
 impl FollowedLeaders {
-    pub(crate) fn new() -> FollowedLeaders {
+    pub(super) fn new() -> FollowedLeaders {
         FollowedLeaders {
             leaders: BTreeMap::new(),
             slots: FxHashMap::default(),
@@ -60,7 +60,7 @@ impl FollowedLeaders {
     }
 
     /// Reports to the controller that the local replica may lack committed records.
-    pub(crate) fn report_suspect(&mut self, id: TopicPartition, found_in: LeaderEpoch) {
+    pub(super) fn report_suspect(&mut self, id: TopicPartition, found_in: LeaderEpoch) {
         self.outgoing.push(Outgoing::ReportSuspect { partition: id, found_in });
     }
 
@@ -94,7 +94,7 @@ impl FollowedLeaders {
     }
 
     /// A removed broker never leads again.
-    pub(crate) fn forget_leader(&mut self, leader: BrokerId) {
+    pub(super) fn forget_leader(&mut self, leader: BrokerId) {
         if self.leaders.remove(&leader).is_some() {
             self.outgoing.push(Outgoing::Disconnect(leader));
         }
@@ -106,7 +106,7 @@ impl FollowedLeaders {
         }
     }
 
-    pub(crate) fn flush_progress(&self) {
+    pub(super) fn flush_progress(&self) {
         self.leaders.values().for_each(|followed| followed.uplink.flush());
     }
 }
@@ -117,7 +117,7 @@ impl Shard {
         std::mem::take(&mut self.replication.outgoing)
     }
 
-    pub(crate) fn on_replication_event(&mut self, now: Now, event: Event) {
+    pub(super) fn on_replication_event(&mut self, now: Now, event: Event) {
         match event {
             Event::Follow { link, follow } => {
                 let id = follow.partition;
@@ -210,7 +210,7 @@ impl Shard {
     }
 
     /// Updates which leader a partition follows, if its role changed.
-    pub(crate) fn update_leader_link(&mut self, now: Now, id: TopicPartition) {
+    pub(super) fn update_leader_link(&mut self, now: Now, id: TopicPartition) {
         let Some(partition) = self.open_partition(id) else { return };
         if !partition.take_role_change() {
             return;
@@ -228,7 +228,7 @@ impl Shard {
         }
     }
 
-    pub(crate) fn detach_from_leader(&mut self, id: TopicPartition) {
+    pub(super) fn detach_from_leader(&mut self, id: TopicPartition) {
         self.send_outbound(id);
         self.replication.release_slot(id);
         if let Some(leader) = self.replication.leader_of(id) {
@@ -236,7 +236,7 @@ impl Shard {
         }
     }
 
-    pub(crate) fn send_outbound(&mut self, id: TopicPartition) {
+    pub(super) fn send_outbound(&mut self, id: TopicPartition) {
         let Some(Slot::Open { partition, .. }) = self.slots.get_mut(&id) else { return };
         let replication = &mut self.replication;
         for outbound in partition.take_outbound() {

@@ -12,7 +12,7 @@ use quire_storage::disk::Fault;
 use super::admission::{connect, from_leader};
 use super::suspects::{OTHER, last_follow, two_replicas};
 use super::*;
-use crate::maintenance::producer_memory::ProducerBudget;
+use crate::maintenance::producer_memory::{ProducerBudget, ProducerMemory};
 
 fn producer(epoch: u16) -> ProducerIdentity {
     ProducerIdentity { id: ProducerId(7), epoch: ProducerEpoch(epoch) }
@@ -441,7 +441,7 @@ fn batch_truncated_during_shutdown_is_not_a_duplicate() {
 #[test]
 fn a_flood_of_producers_evicts_only_those_of_its_user() {
     let mut rig = Rig::with_first_record(TopicConfig::default());
-    rig.shard.limit_producers(ProducerBudget::new(4096, 1));
+    rig.shard.producer_memory = ProducerMemory::new(ProducerBudget::new(4096, 1));
     let mut send = |user: &str, id: u64, sequence: u32| {
         let mut stream = Stream::new(Acks::All);
         let Event::Produce(partition, mut request) = rig.produce_event(&stream, "v") else { unreachable!() };
