@@ -38,8 +38,8 @@ impl Partitions {
         found
     }
 
-    /// Runs [`crate::SharedPartition::survey`], and reports any damage to the shard. While the partition `is_led` by one of several replicas,
-    /// only a replica with holes is read, and it keeps its role.
+    /// Runs [`crate::SharedPartition::survey`], and reports any damage to the shard. While the partition `is_led` by one of several
+    /// replicas, only a replica with holes is read, and it keeps its role.
     pub async fn scan_intact_records(
         &self,
         id: TopicPartition,
