@@ -1,4 +1,4 @@
-//! A Rust member of a share group that accepts a backlog. `tests/kafka/race share --rust-worker` sets it beside Java's share consumer.
+//! A Rust member of a share group that accepts a backlog. `benches/racing/run share --rust-worker` sets it beside Java's share consumer.
 //!
 //! The arguments are the group, its topic, the number of records in the topic, the number of workers, and the time in milliseconds. It
 //! connects with the default profile, and prints the records accepted in a second. Without arguments it does nothing.

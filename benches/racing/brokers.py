@@ -8,11 +8,11 @@ import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from harness.processes import Process, memory_mib, processor_seconds, wait_for
 from harness.quire import binary
-from oracle.connection import Connection
+from oracle.connection import call
 
 from .rows import Row
 
@@ -102,11 +102,6 @@ class Brokers(NamedTuple):
 
         wait_for(f"the topic {name}", is_open)
         return name
-
-
-def call(address: str, api: str, version: int, **body: object) -> Any:
-    with Connection(address) as connection:
-        return connection.call(api, version, **body)
 
 
 @contextlib.contextmanager

@@ -11,9 +11,10 @@ from harness import installs
 from harness.apache import DELETE_SOON, KAFKA_JVM, QUICK_SHARE_GROUPS, START_SECONDS_MAX, ApacheKafka, majority
 from harness.installs import installed, java
 from harness.processes import Process, kill, processor_seconds, run, start, wait_for
+from oracle.connection import call
 
 from . import same_client
-from .brokers import Brokers, call
+from .brokers import Brokers
 from .rows import BATCH_BYTES, RECORD_BYTES, Figures, Row, Setup, per_gb
 
 # A compiler's thread that ended would take its processor time out of `compiler_seconds`.
@@ -41,9 +42,9 @@ THROUGHPUT_LINGER = "linger.ms=5"
 PAYLOADS = 4096
 
 
-@installed("racing/*.java", "clients/java/pom.xml")
+@installed(same_client.LOADS / "*.java", "clients/java/pom.xml")
 def race_classes(folder: Path) -> None:
-    installs.compile_java(installs.jars(), folder, "racing/*.java")
+    installs.compile_java(installs.jars(), folder, same_client.LOADS / "*.java")
 
 
 def versions() -> dict[str, str]:

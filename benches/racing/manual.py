@@ -2,13 +2,13 @@
 import re
 from pathlib import Path
 
-from harness.installs import HERE
+from harness.installs import ROOT
 
 from . import chart
 from .results import Results
 from .summary import format_summary
 
-DOCS = HERE.parent.parent / "docs"
+DOCS = ROOT / "docs"
 RESULTS = DOCS / "speed.json"
 
 

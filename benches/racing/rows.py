@@ -5,7 +5,7 @@ RECORD_BYTES = 1024
 BATCH_BYTES = 256 * 1024
 LATENCY_RATE = 10_000
 STEADY_RATE = 5_000
-# As in the action `steady` of clients/go/load.
+# As in the action `steady` of loads/franz.go.
 STEADY_WARM_UP_SECONDS = 3
 # Memory for the processes of a measurement, beyond that for its records.
 HEADROOM_BYTES = 512 * 2**20

@@ -1,4 +1,5 @@
 """The rows in which one program, with franz-go or librdkafka, runs against both sides."""
+import shutil
 import statistics
 from pathlib import Path
 
@@ -9,19 +10,31 @@ from harness.processes import run
 from .brokers import Brokers, Usage
 from .rows import STEADY_WARM_UP_SECONDS, Figures, Row, per_gb
 
+LOADS = installs.ROOT / "benches/racing/loads"
 COMMITS = 200
 
 
-@installed("clients/go/go.*", "clients/go/load/*")
+@installed("clients/go/go.*", LOADS / "franz.go")
 def franz_load(folder: Path) -> None:
-    """Unlike the card's drivers, the load is optimized."""
+    """The load has the same version of franz-go as the card's driver, but is optimized."""
     installs.need("go")
-    installs.download("go", "mod", "download", cwd=installs.SOURCES / "go")
-    installs.build("go", "build", "-buildvcs=false", "-o", folder / "load", "./load", cwd=installs.SOURCES / "go")
+    for source in installs.matching(["clients/go/go.*", LOADS / "franz.go"]):
+        shutil.copy(source, folder)
+    installs.download("go", "mod", "download", cwd=folder)
+    installs.build("go", "build", "-buildvcs=false", "-o", "load", "franz.go", cwd=folder)
+
+
+@installed(LOADS / "librdkafka.c", "clients/python/requirements.txt")
+def librdkafka_load(folder: Path) -> None:
+    """Uses the system's header and the newer librdkafka of confluent-kafka's wheel: the interface only grows."""
+    installs.need_librdkafka()
+    (library,) = installs.python().glob("confluent_kafka.libs/librdkafka*")
+    options = ("-std=gnu2x", "-O2", "-Wall", f"-Wl,-rpath,{library.parent}")
+    installs.build("cc", *options, "-o", folder / "load", LOADS / "librdkafka.c", library)
 
 
 def program(row: Row) -> Path:
-    return (franz_load() if row.client == "franz-go" else installs.load()) / "load"
+    return (franz_load() if row.client == "franz-go" else librdkafka_load()) / "load"
 
 
 def measure(brokers: Brokers, row: Row) -> Figures:

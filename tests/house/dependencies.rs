@@ -20,7 +20,7 @@ const ASYNC_AND_NETWORK: &[&str] =
 const FORBIDDEN_IN_TOOLS: &[&str] = &["memmap2", "quinn", "rustls"];
 
 /// These crates may use everything.
-const UNPUBLISHED: [&str; 3] = ["tests", "tests/support", "benches"];
+const UNPUBLISHED: [&str; 3] = ["tests", "tests/libraries/embedded", "benches"];
 
 const CRATE_RULES: &[CrateRules] = &[
     CrateRules { folder: "protocol", may_use: &[], may_not_touch: ASYNC_AND_NETWORK },
@@ -289,7 +289,10 @@ fn tests_add_no_feature_to_the_programs_crates() {
     let program = cargo_tree(&["--edges", "normal,build", "--format", "{p} {f}"]);
     let tests = cargo_tree(&["--workspace", "--edges", "normal,build,dev", "--format", "{p} {f}"]);
     let changed = &BTreeSet::from_iter(program.lines()) - &BTreeSet::from_iter(tests.lines());
-    assert!(changed.is_empty(), "add the tests' features of these to tests/support/Cargo.toml: {changed:?}");
+    assert!(
+        changed.is_empty(),
+        "add the tests' features of these to tests/libraries/embedded/Cargo.toml: {changed:?}"
+    );
 }
 
 /// A crate in the output of `cargo tree`.

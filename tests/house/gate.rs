@@ -4,7 +4,7 @@ use quire_tests::repository::rust_files;
 
 use crate::generated::read;
 
-const PRODUCT_TESTS: &str = "tests/tests/product/";
+const PRODUCT_TESTS: &str = "tests/product/";
 
 /// nextest runs each test in a process of its own, where `CLUSTER_LOCK` excludes no other test.
 #[test]

@@ -29,9 +29,8 @@ const CRATE_FOLDERS: &[&str] = &[
     "tools/drill/",
     "tools/bench/",
     "benches/",
-    "tests/",
     "tests/simulator/",
-    "tests/support/",
+    "tests/libraries/embedded/",
 ];
 
 const ROOT_ENTRIES: &[&str] = &[
@@ -124,7 +123,7 @@ fn lines_stay_within_the_width_limit() {
 
 #[test]
 fn unsafe_code_is_only_in_allowed_files() {
-    let allowed = ["broker/storage/src/mmap.rs", "tests/src/power_loss.rs"];
+    let allowed = ["broker/storage/src/mmap.rs", "tests/libraries/processes/power_loss.rs"];
     let files: Vec<_> =
         rust_files("").into_iter().filter(|file| !allowed.contains(&file.path.as_str())).collect();
     let is_unsafe = |line: &str| {
@@ -140,7 +139,7 @@ fn unsafe_code_is_only_in_allowed_files() {
     });
     let open = roots
         .filter(|file| !file.text.contains("#![forbid(unsafe_code)]"))
-        .filter(|file| !["broker/storage/src/lib.rs", "tests/src/lib.rs"].contains(&file.path.as_str()));
+        .filter(|file| file.path != "broker/storage/src/lib.rs");
     assert_none("these crates do not forbid unsafe code", open.map(|file| file.path).collect());
 }
 

@@ -31,7 +31,7 @@ case "$*" in
     "run -- "*) shift 2; exec quire "$@" ;;
     "test --workspace") ;; # this test is a part of it
     "install --path tools --locked") test -f "$REPOSITORY/tools/Cargo.toml" ;;
-    *) echo "tests/tests/product/pages.rs does not know: cargo $*" >&2; exit 1 ;;
+    *) echo "tests/product/pages.rs does not know: cargo $*" >&2; exit 1 ;;
 esac
 "#;
 

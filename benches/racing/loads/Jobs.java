@@ -7,7 +7,7 @@ import org.apache.kafka.clients.consumer.KafkaShareConsumer;
 import org.apache.kafka.common.serialization.StringDeserializer;
 
 /**
- * The workers of `race jobs`. The arguments are their number, and the consumers' settings as key=value. The topic has the group's name.
+ * The workers of the race `jobs`. The arguments are their number, and the consumers' settings as key=value. The topic has the group's name.
  * A record's value is "crash", or its job's duration in milliseconds. Each run prints the time of its end and its record.
  */
 public class Jobs {

@@ -14,7 +14,7 @@ import org.apache.kafka.clients.producer.ProducerRecord;
 import org.apache.kafka.common.serialization.ByteArrayDeserializer;
 import org.apache.kafka.common.serialization.ByteArraySerializer;
 
-/** Runs the loads of `race share` for both sides in one JVM. Each line of input is a command with settings, as key=value. */
+/** Runs the loads of the race `share` for both sides in one JVM. Each line of input is a command with settings, as key=value. */
 public class ShareLoad {
     private final AtomicLong accepted = new AtomicLong();
     private final AtomicLong failed = new AtomicLong();

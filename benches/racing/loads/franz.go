@@ -1,4 +1,4 @@
-// The franz-go load of tests/kafka/race: `load ACTION BROKERS TOPIC COUNT [RATE]`. The client's defaults include acks=all and idempotence.
+// The franz-go load of benches/racing/run: `load ACTION BROKERS TOPIC COUNT [RATE]`. The client's defaults include acks=all and idempotence.
 //
 //	produce, consume  prints the seconds that COUNT records took
 //	wait              runs the services for COUNT seconds, and prints their records, the seconds, and p50 and p99 in seconds

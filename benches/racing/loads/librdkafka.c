@@ -1,4 +1,4 @@
-/* The librdkafka load of tests/kafka/race: `load ACTION BROKERS TOPIC COUNT` prints the seconds that COUNT records took.
+/* The librdkafka load of benches/racing/run: `load ACTION BROKERS TOPIC COUNT` prints the seconds that COUNT records took.
  * Each record starts with its number, and the consumer checks it. Connecting is not timed.
  *
  *   produce, consume

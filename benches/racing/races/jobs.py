@@ -15,12 +15,13 @@ from harness.quire import binary
 from harness.records import Record
 from harness.scratch import scratch
 from moving.side import Producer, Side
-from racing.brokers import call
+from oracle.connection import call
+from racing.kafka_side import race_classes
 from racing.options import add_option, at_least
 from racing.quire_side import DefaultCluster
 from racing.rounds import Rounds, log
 from racing.rows import Figures
-from sharing.queues import FROM_THE_START, configure, share_classes
+from sharing.queues import FROM_THE_START, configure
 
 BROKERS = 3
 # A worker gets a whole batch with `batch_optimized`, and one job with `record_limit`.
@@ -110,7 +111,7 @@ class Run(contextlib.ExitStack):
 
     def start_workers(self, count: int) -> None:
         settings = (f"bootstrap.servers={self.side.address}", f"group.id={self.name}", f"share.acquire.mode={self.mode}")
-        command = [*installs.java("Jobs", more=[share_classes()]), count, *settings]
+        command = [*installs.java("Jobs", more=[race_classes()]), count, *settings]
         with open(self.output, "ab") as output:
             self.processes.append(start(command, self.log, stdout=output))
         self.callback(kill, self.processes[-1])

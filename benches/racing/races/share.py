@@ -18,12 +18,12 @@ from harness.quire import binary
 from harness.scratch import scratch
 from moving.side import Settings, Side
 from racing.brokers import Brokers
-from racing.kafka_side import JVM, KafkaSide, compiler_seconds
+from racing.kafka_side import JVM, KafkaSide, compiler_seconds, race_classes
 from racing.options import add_option, at_least
 from racing.quire_side import QuireSide
 from racing.rounds import Rounds, log, log_figures
 from racing.rows import Figures, Row, Setup
-from sharing.queues import FROM_THE_START, configure, share_classes
+from sharing.queues import FROM_THE_START, configure
 
 RECORD_BYTES = 200
 # Kafka's members learn their assignment with a later heartbeat.
@@ -97,7 +97,7 @@ class Load:
 
     def __init__(self, folder: Path, stack: contextlib.ExitStack) -> None:
         self.log = folder / "share-load.log"
-        self.process = start(installs.java("ShareLoad", jvm=JVM, more=[share_classes()]), self.log, stdout=subprocess.PIPE)
+        self.process = start(installs.java("ShareLoad", jvm=JVM, more=[race_classes()]), self.log, stdout=subprocess.PIPE)
         stack.callback(kill, self.process)
 
     def send(self, command: str, settings: Settings) -> None:

@@ -12,7 +12,6 @@ import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 
-from harness import installs
 from harness.processes import run
 from harness.quire import binary
 from harness.scratch import scratch
@@ -21,6 +20,7 @@ from moving.standby import second_cluster
 from racing.options import add_option, at_least
 from racing.rounds import Rounds, log
 from racing.rows import Figures
+from racing.same_client import librdkafka_load
 
 SIDES = ["with a standby", "alone"]
 SAMPLE_SECONDS = 0.7
@@ -33,7 +33,7 @@ def main(parser: argparse.ArgumentParser, arguments: list[str]) -> None:
     add_option(parser, "--delay-ms", at_least(0), 25, "the link's delay in each direction")
     options = parser.parse_args(arguments)
     log(f"measuring {binary()}")
-    rounds, load = Rounds(), installs.load() / "load"
+    rounds, load = Rounds(), librdkafka_load() / "load"
     with scratch() as folder, MirrorCluster(folder / "first") as first, second_cluster(first, options.delay_ms / 1000) as second:
         clusters = Clusters(first, second)
         command = ["taskset", "--cpu-list", clusters.cores[0], load]

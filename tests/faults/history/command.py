@@ -1,4 +1,3 @@
-#!/usr/bin/env python3
 """Runs clients against three brokers under faults of hosts and networks, and judges their history. See history/README.md."""
 import argparse
 import contextlib
@@ -6,19 +5,17 @@ import random
 import sys
 from pathlib import Path
 
-sys.dont_write_bytecode = True
-
 from harness import installs
 from harness.scratch import scratch
-from history import checks, events, selftest, unconfigured
-from history.faults import KINDS
-from history.hosts import Hosts, enter_network
-from history.summary import print_summary
-from history.trial import Plan, Trial, history_classes
+
+from . import checks, events, selftest
+from .faults import KINDS
+from .hosts import Hosts, enter_network
+from .summary import print_summary
+from .trial import Plan, Trial, history_classes
 
 
-def parse() -> argparse.Namespace:
-    parser = argparse.ArgumentParser(description=__doc__)
+def parse(parser: argparse.ArgumentParser, arguments: list[str]) -> argparse.Namespace:
     parser.add_argument("--seed", type=int, default=random.randrange(10**8), help="[default: a new one]")
     parser.add_argument("--seconds", type=float, default=120, help="how long faults are dealt [default: 120]")
     parser.add_argument("--faults", nargs="+", choices=KINDS, default=KINDS, metavar="KIND", help=", ".join(KINDS))
@@ -28,8 +25,7 @@ def parse() -> argparse.Namespace:
     parser.add_argument("--out", type=Path, metavar="FOLDER", help="keep the history, the logs and the data in this new folder")
     parser.add_argument("--check", type=Path, metavar="FOLDER", help="only judge the history of an earlier run")
     parser.add_argument("--selftest", action="store_true", help="also spoil the history in many ways, which the checks must find")
-    parser.add_argument("--unconfigured", action="store_true", help="run five libraries with their defaults, under fixed faults")
-    return parser.parse_args()
+    return parser.parse_args(arguments)
 
 
 def judge(folder: Path, *, with_selftest: bool) -> None:
@@ -43,18 +39,15 @@ def judge(folder: Path, *, with_selftest: bool) -> None:
     print("passed")
 
 
-def main() -> None:
-    options = parse()
+def main(parser: argparse.ArgumentParser, arguments: list[str]) -> None:
+    options = parse(parser, arguments)
     if options.check:
         judge(options.check, with_selftest=options.selftest)
         return
 
     # The namespace reaches no registry.
-    if options.unconfigured:
-        unconfigured.install()
-    else:
-        installs.python()
-        history_classes()
+    installs.python()
+    history_classes()
     enter_network()
 
     print(f"seed {options.seed}", flush=True)
@@ -62,16 +55,6 @@ def main() -> None:
     plan = Plan(options.seed, options.seconds, options.faults, options.hold, options.rest, settings)
     with contextlib.ExitStack() as stack:
         folder = options.out.absolute() if options.out else stack.enter_context(scratch()) / "hosts"
-        if options.unconfigured:
-            with unconfigured.DefaultHosts(folder) as defaults:
-                unconfigured.run(defaults, random.Random(options.seed))
-            print("passed")
-            return
-
         with Hosts(folder) as cluster:
             Trial(plan, cluster).run()
         judge(folder, with_selftest=options.selftest)
-
-
-if __name__ == "__main__":
-    main()

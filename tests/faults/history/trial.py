@@ -34,9 +34,9 @@ PLACES = [(topic, partition) for topic, count in PARTITIONS.items() for partitio
 RECOVERY_SECONDS_MAX = 180
 
 
-@installs.installed("history/*.java", "clients/java/pom.xml")
+@installs.installed(installs.FAULTS / "history/*.java", "clients/java/pom.xml")
 def history_classes(folder: Path) -> None:
-    installs.compile_java(installs.jars(), folder, "history/*.java")
+    installs.compile_java(installs.jars(), folder, installs.FAULTS / "history/*.java")
 
 
 @dataclass
@@ -81,7 +81,7 @@ class Trial:
             commands[name] = installs.python_command(installs.python(), "-m", "history.clients", kind, name, binary())
         for name, command in commands.items():
             words = [*command, self.plan.seed, cluster.address, cluster.folder]
-            self.clients[name] = start(words, cluster.folder / f"{name}.log", env=cluster.env, cwd=installs.HERE, process_group=0)
+            self.clients[name] = start(words, cluster.folder / f"{name}.log", env=cluster.env, cwd=installs.FAULTS, process_group=0)
 
     def stop_clients(self, names: Iterable[str], seconds: float = 40) -> None:
         stopping = {name: self.clients.pop(name) for name in names}

@@ -1,4 +1,4 @@
-"""The faults of `disrupt`, and other ordinary ones. Each does its damage, yields a description, and undoes the damage."""
+"""The faults of ../history, and other ordinary ones. Each does its damage, yields a description, and undoes the damage."""
 import resource
 import shutil
 import signal

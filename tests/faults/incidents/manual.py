@@ -2,7 +2,7 @@
 import re
 from typing import NamedTuple
 
-from harness.installs import HERE
+from harness.installs import ROOT
 
 from .prometheus import RULES
 
@@ -18,7 +18,7 @@ def read_checks() -> dict[str, Check]:
     # QuireNeedsAction leaves out these errors, whose own alerts fire sooner.
     with_own_alert = re.findall(r'check!~"(.*?)"', RULES.read_text())[0].split("|")
     checks = {}
-    for entry in re.split(r"\n#+ ", (HERE.parent.parent / "docs/monitoring.md").read_text()):
+    for entry in re.split(r"\n#+ ", (ROOT / "docs/monitoring.md").read_text()):
         heading, *lines = entry.splitlines()
         for line in lines:
             for name, severity in re.findall(r"`([a-z-]+)` \((event|error|warning|info)\)", line):

@@ -7,10 +7,10 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import urlencode
 
-from harness.installs import HERE
+from harness.installs import ROOT
 from harness.processes import kill, reserve_address, start, wait_for
 
-RULES = HERE.parent.parent / "config/monitoring/rules.yml"
+RULES = ROOT / "config/monitoring/rules.yml"
 # Most rules wait for minutes before they fire. An alert counts here once its condition has held without a break for this long.
 LASTING_SECONDS = 12
 

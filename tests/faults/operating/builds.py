@@ -4,7 +4,7 @@ import shutil
 from pathlib import Path
 
 from harness import installs
-from harness.installs import HERE, TARGET, installed
+from harness.installs import FAULTS, KAFKA, TARGET, installed
 
 
 def service_commands() -> dict[str, list[object]]:
@@ -14,19 +14,19 @@ def service_commands() -> dict[str, list[object]]:
         raise installs.Skipped(f"{rust} is missing: run `cargo build --workspace --bins`, or set QUIRE_SERVICE")
     return {
         "java": installs.java("Service", more=[service_classes()]),
-        "librdkafka": installs.python_command(installs.python(), HERE / "operating/services/librdkafka.py"),
+        "librdkafka": installs.python_command(installs.python(), FAULTS / "operating/services/librdkafka.py"),
         "kafka-go": [kafka_go_service() / "bin/service"],
         "rust": [rust],
     }
 
 
-@installed("operating/services/*.java", "clients/java/pom.xml")
+@installed(FAULTS / "operating/services/*.java", "clients/java/pom.xml")
 def service_classes(folder: Path) -> None:
-    installs.compile_java(installs.jars(), folder, "operating/services/*.java")
+    installs.compile_java(installs.jars(), folder, FAULTS / "operating/services/*.java")
 
 
 @installed("programs/kafka_go/go.*", "programs/kafka_go/service/*")
 def kafka_go_service(folder: Path) -> None:
     installs.need("go")
-    shutil.copytree(HERE / "programs/kafka_go", folder, dirs_exist_ok=True)
+    shutil.copytree(KAFKA / "programs/kafka_go", folder, dirs_exist_ok=True)
     installs.build_go(folder, "bin/", "./service")

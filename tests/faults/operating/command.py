@@ -1,4 +1,3 @@
-#!/usr/bin/env python3
 """An operator's commands, drawn from seeds, meet services with default settings. See operating/README.md."""
 import argparse
 import itertools
@@ -14,22 +13,20 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-sys.dont_write_bytecode = True
-
-from harness.installs import TARGET, Skipped
+from harness.installs import TARGET
 from harness.quire import binary
-from operating import self_test
-from operating.builds import service_commands
-from operating.day import Day
-from operating.disks import MKFS, enter_mount_namespace
-from operating.schedule import ALL_KINDS, FAILOVERS, FULL_KINDS, KINDS_PER_SEED, draw_failovers, draw_kinds
+
+from . import self_test
+from .builds import service_commands
+from .day import Day
+from .disks import MKFS, enter_mount_namespace
+from .schedule import ALL_KINDS, FAILOVERS, FULL_KINDS, KINDS_PER_SEED, draw_failovers, draw_kinds
 
 # The first meets an undeletion with a pause, a reset and a protection. The second has a renaming, a restore and a restart.
 GATE_SEEDS = [3945, 19080]
 
 
-def parse() -> argparse.Namespace:
-    parser = argparse.ArgumentParser(description=__doc__)
+def parse(parser: argparse.ArgumentParser, arguments: list[str]) -> argparse.Namespace:
     seeds = parser.add_mutually_exclusive_group()
     seeds.add_argument("--seeds", type=int, nargs="+", metavar="SEED", help="run these seeds [default: a new one for each job]")
     seeds.add_argument("--minutes", type=float, help="start new seeds for this long")
@@ -41,7 +38,7 @@ def parse() -> argparse.Namespace:
     clusters.add_argument("--standby", nargs="*", choices=FAILOVERS, help="fail over between two clusters [default: by the seed]")
     clusters.add_argument("--disks", choices=MKFS, help="start with the chores on full and slow disks; needs root")
     parser.add_argument("--keep", action="store_true", help="keep the logs of seeds that pass, too")
-    options = parser.parse_args()
+    options = parser.parse_args(arguments)
     if not options.disks and FULL_KINDS.keys() & set(options.kinds or []):
         parser.error("the kinds that fill disks need --disks")
     if options.gate:
@@ -72,7 +69,7 @@ def passes(day: Day, options: argparse.Namespace) -> bool:
         disks = f" --disks {day.file_system}" if day.file_system else ""
         standby = f" --standby {' '.join(day.failovers)}" if day.failovers else ""
         chores = f"--chores {day.chores} --kinds {' '.join(day.kinds)}"
-        lines.append(f"again: tests/kafka/operate{disks}{standby} --seeds {day.seed} {chores}")
+        lines.append(f"again: tests/faults/run operating{disks}{standby} --seeds {day.seed} {chores}")
     if transcript.findings or options.keep:
         lines.append(f"logs are in {folder / 'logs'}")
         for data in [*folder.glob("logs/data*"), *folder.glob("logs/second/data*")]:
@@ -83,18 +80,15 @@ def passes(day: Day, options: argparse.Namespace) -> bool:
     return not transcript.findings
 
 
-def main() -> None:
-    options = parse()
+def main(parser: argparse.ArgumentParser, arguments: list[str]) -> None:
+    options = parse(parser, arguments)
     # Brokers and services end when their standard input closes.
     signal.signal(signal.SIGINT, lambda *_: os._exit(130))
     warnings.filterwarnings("ignore", "alter_configs has been deprecated")
     self_test.run()
-    try:
-        if options.disks:
-            enter_mount_namespace(options.disks)
-        commands = service_commands()
-    except Skipped as why:
-        sys.exit(str(why))
+    if options.disks:
+        enter_mount_namespace(options.disks)
+    commands = service_commands()
 
     print(f"testing {binary()}", flush=True)
     seeds = chosen_seeds(options)
@@ -112,7 +106,3 @@ def main() -> None:
     if failed := [str(seed) for seed, has_passed in outcomes if not has_passed]:
         sys.exit(f"{len(failed)} of {len(outcomes)} seeds failed: {' '.join(failed)}")
     print(f"{len(outcomes)} seeds passed")
-
-
-if __name__ == "__main__":
-    main()

@@ -17,7 +17,7 @@ TOPICS = [INPUT, *OUTPUTS]
 
 @contextlib.contextmanager
 def running(terminal: Terminal) -> Iterator[Process]:
-    script = installs.HERE / "operating/services/job.py"
+    script = installs.FAULTS / "operating/services/job.py"
     command = installs.python_command(installs.python(), script, terminal.quire.address, GROUP, *TOPICS)
     process = start(command, log_file(terminal))
     try:

@@ -1,4 +1,4 @@
-"""Gives the ledger a correct history and a spoiled one for each rule. `operate` runs this before any seed."""
+"""Gives the ledger a correct history and a spoiled one for each rule. The harness runs this before any seed."""
 from collections.abc import Callable
 
 from .ledger import Ledger, Period, Progress, Stored

@@ -1,6 +1,6 @@
 //! A service with the client crate and its defaults, for the operator's test.
 //!
-//! `tests/kafka/operating/service.py` describes the lines that it reads and prints.
+//! `tests/faults/operating/service.py` describes the lines that it reads and prints.
 
 #![forbid(unsafe_code)]
 

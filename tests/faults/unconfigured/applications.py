@@ -13,17 +13,16 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from random import Random
 
-from card.clients import CLIENTS
+from card.clients import unconfigured_commands
 from card.driver import Driver, Job
 from harness.processes import Process, kill, start, wait_for
 from harness.quire import binary
 from harness.records import Record
+from history.faults import Fault, Faults, hang_disk
+from history.hosts import HOSTS, Hosts
 
 from . import deployments
-from .faults import Fault, Faults, hang_disk
-from .hosts import HOSTS, Hosts
 
-LIBRARIES = ["confluent-kafka", "java", "sarama", "aiokafka"]
 PARTITIONS = 3
 UNACKNOWLEDGED_MAX = 500
 SEND_INTERVAL_SECONDS = 0.05
@@ -135,17 +134,11 @@ class RustApplication(Application):
         return set(map(int, self.output.read_text().split("\n")[:-1]))
 
 
-def install() -> dict[str, list[object]]:
-    """Returns the command of each library's driver."""
-    return {client.name: client.command() for client in CLIENTS if client.name in LIBRARIES}
-
-
 def run(cluster: Hosts, random: Random) -> None:
     with contextlib.ExitStack() as stack:
         applications: list[Application] = [RustApplication(cluster, stack)]
-        drivers = {
-            name: stack.enter_context(Driver(command, cluster.folder / f"{name}.log")) for name, command in install().items()
-        }
+        commands = unconfigured_commands()
+        drivers = {name: stack.enter_context(Driver(commands[name], cluster.folder / f"{name}.log")) for name in commands}
         deployments.run(cluster, drivers)
 
         applications += [KafkaApplication(cluster, name, driver) for name, driver in drivers.items()]

@@ -6,8 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 from card.driver import Driver, Job
 from harness.processes import wait_for
-
-from .hosts import Hosts
+from history.hosts import Hosts
 
 PARTITIONS = 3
 RECORDS_PER_PARTITION = 5

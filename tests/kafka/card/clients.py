@@ -133,3 +133,8 @@ CLIENTS = [
         commit_modes="",
     ),
 ]
+
+
+def unconfigured_commands() -> dict[str, list[object]]:
+    """Installs the drivers that can keep their libraries' defaults, and returns the command of each."""
+    return {client.name: client.command() for client in CLIENTS if client.name in ("confluent-kafka", "java", "sarama", "aiokafka")}

@@ -2,7 +2,7 @@
 import re
 from collections.abc import Callable, Collection
 
-from harness.installs import HERE
+from harness.installs import KAFKA
 from suites.judging import SUITES
 
 from .clients import CLIENTS, Client
@@ -13,7 +13,7 @@ from .programs import PROGRAMS
 Cells = dict[tuple[str, str], str]
 Row = Callable[..., object]
 
-CARD = HERE / "CARD.md"
+CARD = KAFKA / "CARD.md"
 SETUPS = ["dev", "cluster"]
 HEAD = """# Kafka's clients and programs
 

@@ -2,7 +2,7 @@
 from harness.processes import assert_equal, wait_for
 from harness.quire import Quire
 from harness.records import numbered
-from racing.brokers import call
+from oracle.connection import call
 from sharing.queues import FROM_THE_START, configure, settings_of
 
 from .mirrors import as_mirror, prepare

@@ -5,7 +5,7 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from harness.apache import standalone_kafka
-from harness.installs import HERE
+from harness.installs import KAFKA
 from harness.processes import reserve_address
 from harness.quire import Dev, Standalone
 
@@ -134,7 +134,7 @@ def compare(sides, served, report):
 
 
 def known_differences():
-    lines = (HERE / "DIFFERENCES.md").read_text("utf-8").split("\n## ")[0].splitlines()
+    lines = (KAFKA / "DIFFERENCES.md").read_text("utf-8").split("\n## ")[0].splitlines()
     rows = [line.replace("`", "").split("|")[1:6] for line in lines if line.startswith("|")]
     return [Difference(*map(str.strip, row)) for row in rows[2:]]
 

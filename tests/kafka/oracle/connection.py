@@ -1,6 +1,7 @@
 """A connection that sends raw requests."""
 import contextlib
 import struct
+from typing import Any
 
 from harness.processes import connect
 
@@ -39,6 +40,12 @@ class Connection(contextlib.AbstractContextManager):
     def call(self, api, version, /, **body):
         self.send(api, version, body)
         return self.receive(api, version)
+
+
+def call(address: str, api: str, version: int, **body: object) -> Any:
+    """Sends one request on a connection of its own."""
+    with Connection(address) as connection:
+        return connection.call(api, version, **body)
 
 
 def offered(address):

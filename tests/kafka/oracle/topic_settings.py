@@ -11,7 +11,7 @@ from random import Random
 from typing import Any, NamedTuple
 
 from harness.apache import ApacheKafka
-from harness.installs import HERE
+from harness.installs import KAFKA
 from harness.processes import wait_for
 from harness.quire import Cluster
 from harness.report import Report
@@ -209,7 +209,7 @@ def draw_settings(random: Random) -> dict[str, str]:
 
 
 def documented_reasons() -> set[str]:
-    section = (HERE / "DIFFERENCES.md").read_text("utf-8").split("\n## Topic settings\n")[1].split("\n## ")[0]
+    section = (KAFKA / "DIFFERENCES.md").read_text("utf-8").split("\n## Topic settings\n")[1].split("\n## ")[0]
     return {line.split("|")[1].strip() for line in section.splitlines() if line.startswith("| ")} - {"subject"}
 
 

@@ -3,11 +3,11 @@ import shutil
 from pathlib import Path
 
 from harness import installs
-from harness.installs import HERE, build, compile_java, download, download_jars, download_packages, installed, need
+from harness.installs import KAFKA, build, compile_java, download, download_jars, download_packages, installed, need
 
 from .capturing import postgresql_programs
 
-SOURCES = HERE / "programs"
+SOURCES = KAFKA / "programs"
 
 
 @installed("programs/streams/pom.xml")

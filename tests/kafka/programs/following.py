@@ -10,7 +10,7 @@ from pathlib import Path
 
 from card.running import PARTITIONS, Deliveries, RunningGroup, rewind, skip_during_pause
 from harness import installs
-from harness.installs import HERE, installed, need
+from harness.installs import KAFKA, installed, need
 from harness.quire import Quire
 from moving.side import library
 
@@ -83,14 +83,14 @@ def traffic(quire: Quire, topic: str) -> Iterator[None]:
 @installed("programs/kafka_go/go.*", "programs/kafka_go/member/*")
 def kafka_go_member(folder: Path) -> None:
     need("go")
-    shutil.copytree(HERE / "programs/kafka_go", folder, dirs_exist_ok=True)
+    shutil.copytree(KAFKA / "programs/kafka_go", folder, dirs_exist_ok=True)
     installs.build_go(folder, "bin/", "./member")
 
 
 @installed("programs/platformatic/*")
 def platformatic_member(folder: Path) -> None:
     need("node", "npm")
-    shutil.copytree(HERE / "programs/platformatic", folder, dirs_exist_ok=True)
+    shutil.copytree(KAFKA / "programs/platformatic", folder, dirs_exist_ok=True)
     installs.download("npm", "ci", "--ignore-scripts", "--no-audit", "--no-fund", cwd=folder)
 
 

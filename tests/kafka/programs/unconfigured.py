@@ -1,10 +1,10 @@
-"""Runs `disrupt --unconfigured`. It needs a process of its own, because it enters a network namespace."""
+"""Runs `tests/faults/run unconfigured`. It needs a process of its own, because it enters a network namespace."""
 import sys
 
+from card.clients import unconfigured_commands
 from harness import installs
 from harness.processes import run
 from harness.quire import Quire
-from history import unconfigured
 
 RUN_SECONDS_MAX = 1800
 
@@ -20,8 +20,8 @@ class NoBrokers(Quire):
 
 def install() -> list[object]:
     installs.need("unshare", "ip", "nft", "strace")
-    unconfigured.install()
-    return [sys.executable, installs.HERE / "disrupt", "--unconfigured"]
+    unconfigured_commands()
+    return [sys.executable, installs.FAULTS / "run", "unconfigured"]
 
 
 def keep_records(quire: Quire, command: list[object]) -> None:

@@ -8,8 +8,8 @@ from harness.processes import assert_equal, wait_for
 from harness.quire import Quire
 from harness.records import numbered
 from moving.side import library
+from oracle.connection import call
 from programs.running import Running
-from racing.brokers import call
 from tools.commands import PACKAGE, assert_shows, tool
 
 from .queues import AT_THE_LIMIT, DELIVERY_LIMIT, REJECTED, Letter, Queue, settings_of

@@ -7,7 +7,7 @@ from harness import installs
 from harness.processes import assert_equal, wait_for
 from harness.quire import Quire
 from moving.side import Settings, Side, wait_until_equal
-from racing.brokers import call
+from oracle.connection import call
 
 GROUP_RESOURCE = 32
 DELIVERY_LIMIT = 5

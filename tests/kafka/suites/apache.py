@@ -13,7 +13,7 @@ from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import Any
 
-from harness.installs import HERE, LIGHT_JVM, compile_java, download_jars, installed, java
+from harness.installs import KAFKA, LIGHT_JVM, compile_java, download_jars, installed, java
 from harness.processes import SECONDS_MAX, Process, kill, reserve_address, run, start, wait_for
 from harness.quire import Quire, binary
 
@@ -177,7 +177,7 @@ def serve(jvm: Process, folder: Path) -> Iterator[tuple[str, str]]:
 
 
 def left_out() -> list[str]:
-    table = (HERE / "DIFFERENCES.md").read_text("utf-8").split(LEFT_OUT_HEADING)[1]
+    table = (KAFKA / "DIFFERENCES.md").read_text("utf-8").split(LEFT_OUT_HEADING)[1]
     rows = [line.split("|") for line in table.splitlines() if line.startswith("|")]
     return [pattern for row in rows for pattern in re.findall("`(.+?)`", row[1])]
 

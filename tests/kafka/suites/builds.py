@@ -4,7 +4,7 @@ import os
 import shutil
 from pathlib import Path
 
-from harness.installs import HERE, build, download, installed, need
+from harness.installs import KAFKA, build, download, installed, need
 from harness.processes import run
 
 # Some of franz-go's tests skip themselves unless an earlier test has asked the broker for its versions.
@@ -23,8 +23,8 @@ def replace(path: Path, old: str, new: str) -> None:
 def copy_module(folder: Path, pins: str, module: str) -> None:
     """Copies the version that the go.mod in `pins` names."""
     need("go")
-    download("go", "mod", "download", module, cwd=HERE / pins)
-    source = json.loads(run("go", "mod", "download", "-json", module, cwd=HERE / pins))["Dir"]
+    download("go", "mod", "download", module, cwd=KAFKA / pins)
+    source = json.loads(run("go", "mod", "download", "-json", module, cwd=KAFKA / pins))["Dir"]
     shutil.copytree(source, folder, dirs_exist_ok=True, ignore=shutil.ignore_patterns("examples"))
     run("chmod", "-R", "u+w", folder)
     download("go", "mod", "download", cwd=folder)

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from harness import processes
-from harness.installs import HERE, Skipped, need
+from harness.installs import KAFKA, ROOT, Skipped, need
 from harness.quire import binary
 from harness.report import Report
 
@@ -60,14 +60,15 @@ class Suite(NamedTuple):
         return {"passed": counts["PASS"], "failed": counts["FAIL"], "skipped": counts["SKIP"]}
 
     def listed(self) -> list[str]:
-        table = (HERE / "DIFFERENCES.md").read_text("utf-8").split(HEADING)[1]
+        table = (KAFKA / "DIFFERENCES.md").read_text("utf-8").split(HEADING)[1]
         rows = [line.split("|") for line in table.splitlines() if line.startswith(f"| {self.client} |")]
         return [pattern for row in rows for pattern in re.findall("`(.+?)`", row[2])]
 
     def run_round(self, tests: dict[str, str], at_once: int, folder: Path) -> Outcomes:
         job = {"client": self.client, "tests": tests, "at_once": at_once, "folder": str(folder), "on_cluster": self.on_cluster}
-        command = [*ISOLATE, "env", f"QUIRE={binary()}", sys.executable, "-B", "-m", "suites.isolated"]
-        return dict(json.loads(processes.run(*command, input=json.dumps(job), cwd=HERE, timeout=ROUND_SECONDS_MAX)))
+        variables = [f"QUIRE={binary()}", f"PYTHONPATH={ROOT / 'tests/libraries'}"]
+        command = [*ISOLATE, "env", *variables, sys.executable, "-B", "-m", "suites.isolated"]
+        return dict(json.loads(processes.run(*command, input=json.dumps(job), cwd=KAFKA, timeout=ROUND_SECONDS_MAX)))
 
 
 def go_tests(folder: Path, is_wanted: Callable[[str], bool] = bool) -> dict[str, str]:

@@ -4,7 +4,7 @@ import shutil
 import subprocess
 from pathlib import Path
 
-from harness.installs import HERE, build, download, installed, need
+from harness.installs import KAFKA, build, download, installed, need
 
 SUPPORT = "tests/test.c tests/rusage.c tests/sockem.c tests/sockem_ctrl.c".split()
 TEST_SECONDS_MAX = 1500
@@ -13,7 +13,7 @@ TEST_SECONDS_MAX = 1500
 @installed("programs/confluent_js/package*.json")
 def librdkafka_tests(folder: Path) -> None:
     need("npm", "cc", "c++", "make")
-    for file in HERE.glob("programs/confluent_js/package*.json"):
+    for file in KAFKA.glob("programs/confluent_js/package*.json"):
         shutil.copy(file, folder)
     download("npm", "ci", "--ignore-scripts", "--no-audit", "--no-fund", cwd=folder)
     source = (folder / "node_modules/@confluentinc/kafka-javascript/deps/librdkafka").rename(folder / "source")

@@ -11,7 +11,7 @@ from harness.quire import Dev
 
 
 def block(language, address):
-    page = (installs.HERE / "../../docs/kafka-clients.md").read_text("utf-8")
+    page = (installs.ROOT / "docs/kafka-clients.md").read_text("utf-8")
     section = page.split("\n## Connect on your own machine\n")[1].split("\n## ")[0]
     (body,) = re.findall(rf"^```{language}\n(.*?)^```", section, re.DOTALL | re.MULTILINE)
     assert "localhost:9092" in body, f"the {language} block names another broker"

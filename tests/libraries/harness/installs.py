@@ -16,9 +16,11 @@ from typing import Any
 
 from .processes import run
 
-HERE = Path(__file__).resolve().parent.parent
-SOURCES = HERE / "clients"
-TARGET = HERE.parent.parent / "target"
+ROOT = Path(__file__).resolve().parents[3]
+KAFKA = ROOT / "tests/kafka"
+FAULTS = ROOT / "tests/faults"
+SOURCES = KAFKA / "clients"
+TARGET = ROOT / "target"
 INSTALL_SECONDS_MAX = 1200
 # Short runs are cheaper without the optimizing compiler.
 LIGHT_JVM = ["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-Xmx512m"]
@@ -50,14 +52,20 @@ def download(*command: object, **options: Any) -> None:
         raise Skipped(f"the download failed: {error}") from error
 
 
-def installed(*patterns: str) -> Callable[[Callable[[Path], None]], Callable[[], Path]]:
+def matching(patterns: Iterable[str | Path]) -> list[Path]:
+    """The files that match these patterns. A relative pattern starts in tests/kafka."""
+    paths = (path for pattern in patterns for path in ROOT.glob(str((KAFKA / pattern).relative_to(ROOT))))
+    return sorted(filter(Path.is_file, paths))
+
+
+def installed(*patterns: str | Path) -> Callable[[Callable[[Path], None]], Callable[[], Path]]:
     """Turns `install(folder)` into a function that returns the folder, up to date with these sources."""
 
     def decorate(install: Callable[[Path], None]) -> Callable[[], Path]:
         folder = TARGET / "kafka" / install.__name__
 
         def ensure() -> Path:
-            sources = sorted(path for pattern in patterns for path in HERE.glob(pattern) if path.is_file())
+            sources = matching(patterns)
             digest = hashlib.sha256(b"".join([sys.version.encode(), *(path.read_bytes() for path in sources)])).hexdigest()
             stamp = folder / "installed"
             folder.parent.mkdir(parents=True, exist_ok=True)
@@ -77,8 +85,8 @@ def installed(*patterns: str) -> Callable[[Callable[[Path], None]], Callable[[],
     return decorate
 
 
-def download_packages(requirements: str, folder: Path, interpreter: object = sys.executable) -> None:
-    download(interpreter, "-m", "pip", "install", "--quiet", "--no-deps", "--target", folder, "-r", HERE / requirements)
+def download_packages(requirements: str | Path, folder: Path, interpreter: object = sys.executable) -> None:
+    download(interpreter, "-m", "pip", "install", "--quiet", "--no-deps", "--target", folder, "-r", KAFKA / requirements)
 
 
 def python_command(packages: Path, *words: object, interpreter: object = sys.executable) -> list[object]:
@@ -105,7 +113,7 @@ def older_python_command(*words: object) -> list[object]:
 
 def download_jars(pom: str, folder: Path) -> None:
     need("java", "mvn")
-    shutil.copy(HERE / pom, folder)
+    shutil.copy(KAFKA / pom, folder)
     env = os.environ | {"MAVEN_OPTS": " ".join([*LIGHT_JVM, os.environ.get("MAVEN_OPTS", "")])}
     download("mvn", "-q", "-B", "dependency:copy-dependencies", f"-DoutputDirectory={folder}", cwd=folder, env=env)
 
@@ -125,12 +133,12 @@ def older_jars(folder: Path) -> None:
     download_jars("clients/java/older/pom.xml", folder)
 
 
-def compile_java(jars: Path, folder: Path, *patterns: str, release: int = 25) -> None:
+def compile_java(jars: Path, folder: Path, *patterns: str | Path, release: int = 25) -> None:
     """Warnings are errors, except those about the jars' own manifests and class files."""
     need("javac")
     options = [*(f"-J{option}" for option in LIGHT_JVM), "-proc:none", "-Xlint:all,-path,-classfile", "-Werror"]
     options.append(f"--release={release}")
-    build("javac", *options, "-cp", jars / "*", "-d", folder, *(path for pattern in patterns for path in HERE.glob(pattern)))
+    build("javac", *options, "-cp", jars / "*", "-d", folder, *matching(patterns))
 
 
 @installed("clients/java/*", "clients/java/newest/*")
@@ -187,11 +195,3 @@ def rust(folder: Path) -> None:
     download(cargo, "fetch", "--locked", cwd=SOURCES / "rust")
     build(cargo, "build", "--locked", "--target-dir", objects, cwd=SOURCES / "rust")
     shutil.copy(objects / "debug/rdkafka-driver", folder)
-
-
-@installed("clients/c/*", "clients/python/requirements.txt")
-def load(folder: Path) -> None:
-    """Uses the system's header and the newer librdkafka of confluent-kafka's wheel: the interface only grows."""
-    need_librdkafka()
-    (library,) = python().glob("confluent_kafka.libs/librdkafka*")
-    build("cc", "-std=gnu2x", "-O2", "-Wall", "-o", folder / "load", SOURCES / "c/load.c", library, f"-Wl,-rpath,{library.parent}")

@@ -5,7 +5,10 @@ import time
 import traceback
 from collections.abc import Iterator
 
-from .installs import HERE, Skipped
+from .installs import ROOT, Skipped
+
+# A failure names only the frames in these folders.
+SCRIPTS = (str(ROOT / "tests"), str(ROOT / "benches"))
 
 
 class Report:
@@ -25,7 +28,7 @@ class Report:
             self.skipped.append(name)
             print(f"skipped {name}: {why}", flush=True)
         except Exception as error:
-            frames = [frame for frame in traceback.extract_tb(error.__traceback__) if frame.filename.startswith(str(HERE))]
+            frames = [frame for frame in traceback.extract_tb(error.__traceback__) if frame.filename.startswith(SCRIPTS)]
             places = " > ".join(f"{os.path.basename(frame.filename)}:{frame.lineno}" for frame in frames[1:])
             self.fail(name, f"{error if isinstance(error, AssertionError) else repr(error)}\n    at {places}")
 

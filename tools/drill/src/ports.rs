@@ -5,7 +5,7 @@
 //! and macOS pick, and processes exclude each other by a lock: an odd port belongs to the process that has bound the UDP port
 //! just below it. The system releases that lock when the process ends.
 //!
-//! `tests/kafka/harness/processes.py` takes the same locks.
+//! `tests/libraries/harness/processes.py` takes the same locks.
 
 use std::hash::{BuildHasher, RandomState};
 use std::io;

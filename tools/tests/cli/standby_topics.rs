@@ -184,7 +184,7 @@ fn the_purge_of_a_trial_promotion_does_not_delete_the_topic_at_a_return() {
 }
 
 /// A repeated return overlapped the request of the interrupted one, and failed on a topic that the latter
-/// had just deleted (seed 18876089 of `tests/kafka/operate`).
+/// had just deleted (seed 18876089 of `tests/faults/run operating`).
 #[test]
 #[ignore = "slow; the gate runs it in cli-tests"]
 fn overlapping_returns_delete_each_topic_once() {

@@ -13,7 +13,7 @@ import signal
 from collections.abc import Callable
 from pathlib import Path
 
-from harness.installs import HERE
+from harness.installs import ROOT
 from harness.processes import kill
 from harness.quire import Cluster, Quire
 
@@ -82,7 +82,7 @@ def count_flights(quire: Quire, command: list[object]) -> None:
 
 
 def load_flights() -> list[bytes]:
-    folder = Path(os.environ.get("QUIRE_TEST_DATA") or HERE.parent.parent / "config/samples")
+    folder = Path(os.environ.get("QUIRE_TEST_DATA") or ROOT / "config/samples")
     return gzip.decompress((folder / "flights.ndjson.gz").read_bytes()).splitlines()
 
 

@@ -3,7 +3,7 @@
 import json
 import os
 
-from harness.installs import HERE, build, need
+from harness.installs import ROOT, build, need
 from harness.processes import reserve_address, run
 from harness.quire import Cluster, Quire, binary
 from programs.running import Running
@@ -65,4 +65,4 @@ def search(quire: Quire, serde: list[object]) -> None:
         with Running(command, quire.folder / "console.log") as console:
             console.wait("the console", lambda: address in console.output())
             env = os.environ | {"CONSOLE_URL": f"http://{address}/", "CONSOLE_PASSWORD": PASSWORD}
-            build("sh", "-c", '"$0" card/team >&2', HERE.parent / "console/run", env=env)
+            build("sh", "-c", '"$0" card/team >&2', ROOT / "tests/console/run", env=env)

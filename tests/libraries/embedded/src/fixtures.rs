@@ -8,7 +8,7 @@ use tempfile::TempDir;
 
 /// Returns the path of a version's archive.
 pub fn fixture_archive(version: u32) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).with_file_name("fixtures").join(format!("v{version}.tar.gz"))
+    Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../../fixtures/v{version}.tar.gz"))
 }
 
 /// Unpacks the contents of one folder of a version's archive, such as `cluster/1`. The files get the current time.
