@@ -118,9 +118,10 @@ const CRATE_RULES: &[CrateRules] = &[
         // It uses rustls to serve HTTPS.
         may_not_touch: &["memmap2", "quinn"],
     },
+    CrateRules { folder: "tools/checker", may_use: &["quire-protocol"], may_not_touch: ASYNC_AND_NETWORK },
     CrateRules {
         folder: "tools/drill",
-        may_use: &["quire-protocol", "quire-storage", "quire-client", "quire-command"],
+        may_use: &["quire-protocol", "quire-storage", "quire-checker", "quire-client", "quire-command"],
         may_not_touch: FORBIDDEN_IN_TOOLS,
     },
     CrateRules {

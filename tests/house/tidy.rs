@@ -26,6 +26,7 @@ const CRATE_FOLDERS: &[&str] = &[
     "tools/command/",
     "tools/schema/",
     "tools/console/",
+    "tools/checker/",
     "tools/drill/",
     "tools/bench/",
     "benches/",

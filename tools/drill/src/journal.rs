@@ -6,13 +6,13 @@ use std::path::Path;
 use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
+use quire_checker::checks::transfers::{TransferChecker, TransferReport};
+use quire_checker::checks::{CheckReport, Checker};
+use quire_checker::history::{Action, Kind, Outcome, Phase, Process, Recorder, TransferAction};
 use quire_protocol::TopicPartition;
 use quire_protocol::sync::lock;
 
 use super::availability::Availability;
-use super::checks::transfers::{TransferChecker, TransferReport};
-use super::checks::{CheckReport, Checker};
-use super::history::{Action, Kind, Outcome, Phase, Process, Recorder, TransferAction};
 
 /// The process under which faults and notes appear in the history.
 const CHAOS_PROCESS: Process = Process(1000);

@@ -8,19 +8,17 @@
 //! ```
 //! With `--transactions`, the load is that of [`transfers`].
 //!
-//! Tests use its parts too: the [`history`] of client requests and responses, the [`checks`] of that history, the [`cluster`]
-//! of broker processes, and the [`relay`] that injects network faults.
+//! [`quire_checker`] has the history's format and its checks. Tests use the drill's parts too: the [`cluster`] of broker
+//! processes, and the [`relay`] that injects network faults.
 #![forbid(unsafe_code)]
 
 pub mod availability;
 pub mod chaos;
-pub mod checks;
 pub mod clients;
 pub mod cluster;
 pub mod damage;
 pub mod group;
 pub mod health;
-pub mod history;
 pub mod journal;
 pub mod payload;
 pub mod plan;

@@ -4,9 +4,8 @@
 //! producer u32 │ counter u64 │ bytes whose length and content derive from both and the seed   (little-endian)
 //! ```
 
+use quire_checker::history::Value;
 use quire_command::random::{hash, incompressible};
-
-use crate::history::Value;
 
 const HEAD_LEN: usize = 12;
 /// Bounds of a record's length (bytes).

@@ -4,6 +4,7 @@
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use quire_checker::history::{Action, Kind, Process, Read, Value};
 use quire_client::Client;
 use quire_protocol::batch::{BatchHeader, Records};
 use quire_protocol::frame::FrameHeader;
@@ -11,7 +12,6 @@ use quire_protocol::{BrokerId, Offset, PartitionIndex, TopicId, TopicPartition};
 use quire_storage::disk::OsDisk;
 use quire_storage::inspect::{InspectError, each_frame, inspect};
 
-use super::history::{Action, Kind, Process, Read, Value};
 use super::journal::Journal;
 use super::payload;
 

@@ -3,14 +3,14 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use quire_checker::checks::transfers::{Anomaly, TransferReport};
+use quire_checker::checks::{CheckReport, Property};
 use quire_command::output::{self, Palette, thousands};
 use quire_command::time::format_elapsed;
 use serde::Serialize;
 
 use super::availability::percentile;
 use super::chaos::FaultOutcome;
-use super::checks::transfers::{Anomaly, TransferReport};
-use super::checks::{CheckReport, Property};
 use super::damage::RepairTotals;
 use super::slow_disk::Relief;
 
@@ -285,11 +285,12 @@ impl FaultJson<'_> {
 
 #[cfg(test)]
 mod tests {
+    use quire_checker::checks::check;
+    use quire_checker::checks::transfers::check_transfers;
+    use quire_checker::history::Operation;
+
     use super::*;
-    use crate::checks::check;
-    use crate::checks::transfers::check_transfers;
     use crate::damage::Repair;
-    use crate::history::Operation;
 
     fn test_report(lines: &str) -> Report {
         let history: Vec<Operation> = lines.lines().map(|line| line.parse().expect("a history")).collect();

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use futures_util::future::FutureExt;
 use futures_util::stream::{FuturesUnordered, StreamExt};
+use quire_checker::history::{Action, Kind, Phase, Process, Read, Value};
 use quire_client::{
     Client, ConsumeError, ConsumedRecord, Consumer, Error, NewTopic, Offset, PartitionIndex, Position,
     Record as ClientRecord, RecordMetadata, SendError, TopicId, TopicPartition,
@@ -21,7 +22,6 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::clients::LoadClients;
 use super::group::{GroupLoad, GroupReport};
-use super::history::{Action, Kind, Phase, Process, Read, Value};
 use super::journal::Journal;
 use super::payload;
 use super::read_progress::ReadProgress;

@@ -4,8 +4,8 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use proptest::prelude::*;
-use quire_command::random::hash;
 use quire_protocol::frame::Chain;
+use quire_protocol::rng::SplitMix64;
 use quire_protocol::{BrokerId, LeaderEpoch, Offset, PartitionIndex, TopicId, TopicPartition};
 
 use super::{CheckReport, Property, check};
@@ -60,7 +60,7 @@ impl HistoryModel {
 
     fn random_below(&mut self, below: u64) -> u64 {
         self.drawn += 1;
-        hash(self.seed, self.drawn) % below
+        SplitMix64::nth(self.seed, self.drawn) % below
     }
 
     fn push(&mut self, process: Process, kind: Kind, action: Action) {

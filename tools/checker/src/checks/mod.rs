@@ -4,8 +4,8 @@
 //! memory. Its state grows only with the number of values sent, and n values take O(n log n) time.
 //!
 //! ```
-//! use quire_drill::checks::{Checker, Property};
-//! use quire_drill::history::Operation;
+//! use quire_checker::checks::{Checker, Property};
+//! use quire_checker::history::Operation;
 //!
 //! let topic = "00000000000000000000000000000007";
 //! let history = format!("0 0 1 invoke send {topic}-0 1:1\n1 9 1 ok send {topic}-0 1:1 at 0");
@@ -17,7 +17,7 @@
 //! assert_eq!(verdict.acknowledged, 1);
 //! // The value was acknowledged but never read.
 //! assert_eq!(verdict.violated_properties(), [Property::Unseen]);
-//! # Ok::<(), quire_drill::history::InvalidOperation>(())
+//! # Ok::<(), quire_checker::history::InvalidOperation>(())
 //! ```
 
 pub mod transfers;

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
+use quire_checker::history::{Phase, Process, TransferAction};
 use quire_client::{
     ConsumeError, Error, IsolationLevel, PartitionIndex, Position, TransactionFilter, TransactionState,
 };
@@ -22,7 +23,6 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::clients::LoadClients;
 use crate::health::HEAL_TIME_MAX;
-use crate::history::{Phase, Process, TransferAction};
 use crate::journal::Journal;
 use crate::read_progress::ReadProgress;
 use crate::workload::{

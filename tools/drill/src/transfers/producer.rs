@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{FutureExt, try_join_all};
+use quire_checker::history::{Entry, Outcome, Process, TransferAction, Value};
 use quire_client::{Client, Error, Record, SendError, Transaction, TransactionError, TransactionalProducer};
 use tokio::sync::watch;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval, sleep, timeout};
 
 use super::script::{ENTRIES_MEAN, Ending, Script};
-use crate::history::{Entry, Outcome, Process, TransferAction, Value};
 use crate::journal::Journal;
 use crate::payload;
 use crate::workload::{PAUSE_AFTER_ERROR, WorkloadConfig};

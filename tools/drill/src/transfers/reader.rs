@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quire_checker::history::{Entry, EntryRead, Phase, Process, TransferAction};
 use quire_client::{
     Client, ConsumeError, ConsumedRecord, ConsumerBuilder, IsolationLevel, Offset, PartitionIndex, Position,
 };
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
-use crate::history::{Entry, EntryRead, Phase, Process, TransferAction};
 use crate::journal::Journal;
 use crate::payload;
 use crate::read_progress::ReadProgress;

@@ -2,10 +2,9 @@
 
 use std::time::Duration;
 
+use quire_checker::history::{Entry, Value};
 use quire_command::random::hash;
 use quire_protocol::rng::SplitMix64;
-
-use crate::history::{Entry, Value};
 
 const ACCOUNTS_PER_PARTITION: u32 = 8;
 const PAYEES_MAX: u32 = 3;
