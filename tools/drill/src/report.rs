@@ -253,7 +253,9 @@ impl Report {
         let of_records = |property: Property| {
             (property.name(), self.verdict.count(property), self.verdict.examples(property))
         };
-        let Some(transfers) = &self.transfers else { return Property::ALL.map(of_records).into() };
+        let Some(transfers) = &self.transfers else {
+            return Property::OF_PLAIN_RECORDS.map(of_records).into();
+        };
         let of_transfers =
             |anomaly: Anomaly| (anomaly.name(), transfers.count(anomaly), transfers.examples(anomaly));
         Anomaly::ALL.map(of_transfers).into_iter().chain([of_records(Property::ReplicaDivergence)]).collect()

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures_util::future::FutureExt;
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use quire_checker::history::{Action, Kind, Phase, Process, Read, Value};
+use quire_checker::history::{Action, Kind, Phase, Process, Read, SendDetails, Value};
 use quire_client::{
     Client, ConsumeError, ConsumedRecord, Consumer, Error, NewTopic, Offset, PartitionIndex, Position,
     Record as ClientRecord, RecordMetadata, SendError, TopicId, TopicPartition,
@@ -268,7 +268,8 @@ impl ProducerTask {
         let partition = TopicPartition { topic: self.topic, partition: index };
         let report = move |kind, sent: Option<RecordMetadata>| {
             let (offset, epoch) = sent.map(|sent| (sent.offset, sent.leader_epoch)).unzip();
-            self.journal.append(Process(self.number), kind, Action::Send { partition, value, offset, epoch });
+            let send = Action::Send { partition, value, offset, epoch, details: SendDetails::PLAIN };
+            self.journal.append(Process(self.number), kind, send);
         };
         report(Kind::Invoke, None);
         let payload = payload::encode(self.load.seed, value);

@@ -1,4 +1,4 @@
-//! Aborted reads: a value was read although its write definitely failed.
+//! Aborted reads: a value was read although its write definitely failed, or its transaction was aborted.
 
 use super::state::{HistoryState, SendOutcome};
 use super::{Check, Event, EventContext, Findings};
@@ -21,6 +21,19 @@ impl Check for AbortedReads {
         };
         if is_aborted {
             found.add(|| format!("{value} failed and was read, as operation {} shows", context.index));
+        }
+    }
+
+    fn check_at_end(&mut self, state: &HistoryState, found: &mut Findings) {
+        for (value, sent) in state.all_sent().filter(|(_, sent)| state.is_aborted(sent)) {
+            if let Some(offset) = sent.read_at {
+                found.add(|| {
+                    format!(
+                        "{} offset {offset}: {value} was read, and its transaction was aborted",
+                        sent.partition
+                    )
+                });
+            }
         }
     }
 }

@@ -27,7 +27,7 @@ pub(super) struct DeposedLeaders {
 impl Check for DeposedLeaders {
     fn observe(&mut self, context: &EventContext, event: &Event, _: &HistoryState, found: &mut Findings) {
         match *event {
-            Event::Invoked { partition, value } => {
+            Event::Invoked { partition, value, .. } => {
                 if let Some(latest) = self.latest.get(&partition) {
                     self.latest_before.entry(value).or_insert(*latest);
                 }

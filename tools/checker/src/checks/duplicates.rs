@@ -14,6 +14,9 @@ impl Check for DuplicateCheck {
         };
         // A value in another partition is reported as a phantom.
         let Some(sent) = state.sent(value).filter(|sent| sent.partition == partition) else { return };
+        if sent.details().may_repeat {
+            return;
+        }
         // Report each extra copy only once.
         let slot = state.slot(partition, offset);
         if slot.read == Some(value) || slot.acknowledged == Some(value) {

@@ -9,7 +9,7 @@ use quire_protocol::rng::SplitMix64;
 use quire_protocol::{BrokerId, LeaderEpoch, Offset, PartitionIndex, TopicId, TopicPartition};
 
 use super::{CheckReport, Property, check};
-use crate::history::{Action, Kind, Operation, Phase, Process, Read, Value};
+use crate::history::{Action, Kind, Operation, Phase, Process, Read, SendDetails, Value};
 
 const PARTITIONS: u32 = 2;
 const PRODUCERS: u32 = 3;
@@ -70,7 +70,17 @@ impl HistoryModel {
     }
 
     fn send(&mut self, process: Process, kind: Kind, index: u32, value: Value, offset: Option<Offset>) {
-        self.push(process, kind, Action::Send { partition: partition(index), value, offset, epoch: None });
+        self.push(
+            process,
+            kind,
+            Action::Send {
+                partition: partition(index),
+                value,
+                offset,
+                epoch: None,
+                details: SendDetails::PLAIN,
+            },
+        );
     }
 
     fn invoke(&mut self, process: Process, index: u32) -> Value {
@@ -106,7 +116,13 @@ impl HistoryModel {
         let value = self.invoke(VIOLATING_PROCESS, 0);
         let offset = self.append(0, value);
         let partition = partition(0);
-        let acknowledged = Action::Send { partition, value, offset: Some(offset), epoch: Some(epoch) };
+        let acknowledged = Action::Send {
+            partition,
+            value,
+            offset: Some(offset),
+            epoch: Some(epoch),
+            details: SendDetails::PLAIN,
+        };
         self.push(VIOLATING_PROCESS, Kind::Ok, acknowledged);
         offset
     }
@@ -340,6 +356,7 @@ fn inject_violation(world: &mut HistoryModel, property: Property) -> Vec<Propert
             }
             return vec![property];
         }
+        _ => unreachable!("known_bugs.rs plants the violations of applications"),
     }
     world.run_final_read(stepped_over);
     world.read_replicas();
@@ -362,13 +379,13 @@ proptest! {
     }
 
     #[test]
-    fn a_planted_violation_fails_its_property_and_no_other(seed: u64, steps in 0usize..200, which in 0..Property::ALL.len()) {
+    fn a_planted_violation_fails_its_property_and_no_other(seed: u64, steps in 0usize..200, which in 0..Property::OF_PLAIN_RECORDS.len()) {
         let mut world = random_model(seed, steps);
-        let expected = inject_violation(&mut world, Property::ALL[which]);
+        let expected = inject_violation(&mut world, Property::OF_PLAIN_RECORDS[which]);
         let verdict = check_history(&world);
         prop_assert_eq!(verdict.violated_properties(), expected, "{}", verdict);
-        prop_assert_eq!(verdict.count(Property::ALL[which]), 1, "{}", verdict);
-        prop_assert_eq!(verdict.examples(Property::ALL[which]).len(), 1);
+        prop_assert_eq!(verdict.count(Property::OF_PLAIN_RECORDS[which]), 1, "{}", verdict);
+        prop_assert_eq!(verdict.examples(Property::OF_PLAIN_RECORDS[which]).len(), 1);
     }
 }
 

@@ -4,20 +4,16 @@
 //! return is lost, even if it was read earlier.
 
 use super::state::{HistoryState, Partition, SendOutcome, SentValue};
-use super::{Check, Event, EventContext, Findings};
+use super::{Check, Findings};
 
 pub(super) struct LostWrites;
 
 impl Check for LostWrites {
-    fn observe(&mut self, _: &EventContext, _: &Event, _: &HistoryState, _: &mut Findings) {}
-
     fn check_at_end(&mut self, state: &HistoryState, found: &mut Findings) {
         for (value, sent) in state.all_sent() {
             let Some(partition) = state.partition(sent.partition) else { continue };
-            let Some(offset) = sent.offset().filter(|offset| *offset >= partition.log_start) else {
-                continue;
-            };
-            if is_lost(sent, partition) {
+            let Some(offset) = sent.offset() else { continue };
+            if is_lost(sent, partition) && state.is_committed(sent) && !state.may_be_deleted(sent) {
                 let how = match (sent.outcome, sent.read_at) {
                     (SendOutcome::Acknowledged { .. }, None) => "acknowledged, never read",
                     (SendOutcome::Acknowledged { .. }, Some(_)) => "acknowledged and read, then gone",

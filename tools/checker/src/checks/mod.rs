@@ -23,22 +23,31 @@
 pub mod transfers;
 
 mod aborted_reads;
+mod broken_conditions;
+mod compacted_values;
 mod deposed_leaders;
 mod duplicates;
 mod external_order;
+mod forgotten_commits;
 mod inconsistent_offsets;
+mod inexact_copies;
 mod lost_writes;
+mod missed_records;
 mod non_monotonic_polls;
 mod non_monotonic_sends;
 mod phantoms;
 mod replica_divergence;
 mod resurrections;
 mod skips;
+mod stale_gets;
 mod state;
+mod torn_transactions;
 mod unseen;
 
 #[cfg(test)]
 mod generated;
+#[cfg(test)]
+mod known_bugs;
 
 use std::fmt;
 use std::time::Duration;
@@ -46,7 +55,9 @@ use std::time::Duration;
 use quire_protocol::frame::Chain;
 use quire_protocol::{BrokerId, LeaderEpoch, Offset, TopicPartition};
 
-use super::history::{Action, Kind, Operation, Phase, Process, Read, Value};
+use super::history::{
+    Action, ApplicationAction, InvalidOperation, Kind, Operation, Phase, Process, Read, SendDetails, Value,
+};
 use state::HistoryState;
 
 /// Violations of one property that are described in full. Further ones are only counted.
@@ -63,7 +74,7 @@ pub enum Property {
     LostWrites,
     /// Every acknowledged record is eventually read.
     Unseen,
-    /// A write that failed is never read.
+    /// A write that failed, or whose transaction was aborted, is never read.
     AbortedReads,
     /// A consumer never skips an offset.
     Skips,
@@ -81,11 +92,25 @@ pub enum Property {
     DeposedLeaders,
     /// Replicas are identical below their high watermarks.
     ReplicaDivergence,
+    /// A transaction's records are all stored, or none of them.
+    TornTransactions,
+    /// A process that must read a partition receives every committed record.
+    MissedRecords,
+    /// A process that must read a compacted partition ends with the last committed record of each key.
+    CompactedValues,
+    /// A copy of a topic has each of its records once.
+    InexactCopies,
+    /// A member starts at its group's committed offset, or later.
+    ForgottenCommits,
+    /// A conditional append succeeds exactly if its condition holds.
+    BrokenConditions,
+    /// A read by key returns the key's last record, except shortly after a change of leader.
+    StaleGets,
 }
 
 impl Property {
-    /// Every property, in the order of reports.
-    pub const ALL: [Property; 13] = [
+    /// The properties that a history without [`ApplicationAction`]s can violate, in the order of the drill's reports.
+    pub const OF_PLAIN_RECORDS: [Property; 13] = [
         Property::InconsistentOffsets,
         Property::Duplicates,
         Property::LostWrites,
@@ -99,6 +124,17 @@ impl Property {
         Property::Resurrections,
         Property::DeposedLeaders,
         Property::ReplicaDivergence,
+    ];
+
+    /// The other properties.
+    pub const OF_APPLICATIONS: [Property; 7] = [
+        Property::TornTransactions,
+        Property::MissedRecords,
+        Property::CompactedValues,
+        Property::InexactCopies,
+        Property::ForgottenCommits,
+        Property::BrokenConditions,
+        Property::StaleGets,
     ];
 
     /// Returns the property's name in reports.
@@ -117,6 +153,13 @@ impl Property {
             Property::Resurrections => "resurrections",
             Property::DeposedLeaders => "deposed leaders",
             Property::ReplicaDivergence => "replica divergence",
+            Property::TornTransactions => "torn transactions",
+            Property::MissedRecords => "missed records",
+            Property::CompactedValues => "compacted values",
+            Property::InexactCopies => "inexact copies",
+            Property::ForgottenCommits => "forgotten commits",
+            Property::BrokenConditions => "broken conditions",
+            Property::StaleGets => "stale gets",
         }
     }
 }
@@ -130,8 +173,9 @@ impl fmt::Display for Property {
 /// The smallest unit that a check observes. A poll becomes one event per record.
 #[derive(Debug, Clone, Copy)]
 enum Event {
-    Invoked { partition: TopicPartition, value: Value },
+    Invoked { partition: TopicPartition, value: Value, details: SendDetails },
     Acknowledged { partition: TopicPartition, value: Value, offset: Offset, epoch: Option<LeaderEpoch> },
+    AcknowledgedWithoutOffset { value: Value },
     Refused { value: Value },
     Unknown { value: Value },
     Seek { partition: TopicPartition, offset: Offset },
@@ -140,6 +184,7 @@ enum Event {
     Frame { partition: TopicPartition, broker: BrokerId, offset: Offset, epoch: LeaderEpoch, chain: Chain },
     ReplicaRead { partition: TopicPartition, broker: BrokerId, from: Offset, to: Offset },
     LogStart { partition: TopicPartition, offset: Offset },
+    Application(ApplicationAction),
 }
 
 /// The index, time and process of an event.
@@ -153,7 +198,14 @@ struct EventContext {
 /// The checker of one property. State that several checks need is in the [`HistoryState`].
 trait Check {
     /// Observes an event. `state` does not include the event yet.
-    fn observe(&mut self, context: &EventContext, event: &Event, state: &HistoryState, found: &mut Findings);
+    fn observe(
+        &mut self,
+        _context: &EventContext,
+        _event: &Event,
+        _state: &HistoryState,
+        _found: &mut Findings,
+    ) {
+    }
 
     /// Reports the violations that can only be detected at the end of the history.
     fn check_at_end(&mut self, _account: &HistoryState, _found: &mut Findings) {}
@@ -197,10 +249,18 @@ impl Default for Checker {
                 Property::Resurrections => Box::new(resurrections::ResurrectionCheck::default()),
                 Property::DeposedLeaders => Box::new(deposed_leaders::DeposedLeaders::default()),
                 Property::ReplicaDivergence => Box::new(replica_divergence::ReplicaDivergence::default()),
+                Property::TornTransactions => Box::new(torn_transactions::TornTransactions),
+                Property::MissedRecords => Box::new(missed_records::MissedRecords),
+                Property::CompactedValues => Box::new(compacted_values::CompactedValues),
+                Property::InexactCopies => Box::new(inexact_copies::InexactCopies::default()),
+                Property::ForgottenCommits => Box::new(forgotten_commits::ForgottenCommits::default()),
+                Property::BrokenConditions => Box::new(broken_conditions::BrokenConditions::default()),
+                Property::StaleGets => Box::new(stale_gets::StaleGets::default()),
             }
         };
-        let checks = Property::ALL.map(|property| (property, check(property), Findings::default()));
-        Checker { state: HistoryState::default(), checks: checks.into() }
+        let properties = Property::OF_PLAIN_RECORDS.into_iter().chain(Property::OF_APPLICATIONS);
+        let checks = properties.map(|property| (property, check(property), Findings::default()));
+        Checker { state: HistoryState::default(), checks: checks.collect() }
     }
 }
 
@@ -210,13 +270,14 @@ impl Checker {
         let context =
             EventContext { index: operation.index, time: operation.time, process: operation.process };
         match &operation.action {
-            Action::Send { partition, value, offset, epoch } => {
+            Action::Send { partition, value, offset, epoch, details } => {
                 let (partition, value, epoch) = (*partition, *value, *epoch);
                 let event = match (operation.kind, *offset) {
-                    (Kind::Invoke, _) => Event::Invoked { partition, value },
+                    (Kind::Invoke, _) => Event::Invoked { partition, value, details: *details },
                     (Kind::Ok, Some(offset)) => Event::Acknowledged { partition, value, offset, epoch },
+                    (Kind::Ok, None) => Event::AcknowledgedWithoutOffset { value },
                     (Kind::Fail, _) => Event::Refused { value },
-                    (Kind::Info | Kind::Ok, _) => Event::Unknown { value },
+                    (Kind::Info, _) => Event::Unknown { value },
                 };
                 self.observe_event(&context, &event);
             }
@@ -249,6 +310,7 @@ impl Checker {
             Action::LogStart { partition, offset } => {
                 self.observe_event(&context, &Event::LogStart { partition: *partition, offset: *offset });
             }
+            Action::Application(action) => self.observe_application(&context, *action),
             Action::Transfer(_) | Action::Note(_) => {}
         }
     }
@@ -270,6 +332,29 @@ impl Checker {
         }
     }
 
+    /// Also reports the read or the refusal that the action implies, so that the checks of plain records apply to it.
+    fn observe_application(&mut self, context: &EventContext, action: ApplicationAction) {
+        self.observe_event(context, &Event::Application(action));
+        match action {
+            ApplicationAction::Delivered { partition, group, read } => {
+                self.observe_single_read(&EventContext { process: group, ..*context }, partition, read);
+            }
+            ApplicationAction::Got { partition, read: Some(read) } => {
+                self.observe_single_read(context, partition, read)
+            }
+            ApplicationAction::Conflict { value, .. } => {
+                self.observe_event(context, &Event::Refused { value })
+            }
+            _ => {}
+        }
+    }
+
+    /// Observes a read that need not follow the process's last one.
+    fn observe_single_read(&mut self, context: &EventContext, partition: TopicPartition, read: Read) {
+        self.observe_event(context, &Event::Seek { partition, offset: read.offset });
+        self.observe_event(context, &Event::Read { partition, phase: Phase::Live, read });
+    }
+
     fn observe_event(&mut self, context: &EventContext, event: &Event) {
         for (_, check, found) in &mut self.checks {
             check.observe(context, event, &self.state, found);
@@ -289,6 +374,18 @@ pub fn check<'a>(history: impl IntoIterator<Item = &'a Operation>) -> CheckRepor
     let mut checker = Checker::default();
     history.into_iter().for_each(|operation| checker.observe(operation));
     checker.finish()
+}
+
+/// Checks a whole history in its text form.
+///
+/// # Errors
+/// The first line that is no operation.
+pub fn check_text(history: &str) -> Result<CheckReport, InvalidOperation> {
+    let mut checker = Checker::default();
+    for line in history.lines() {
+        checker.observe(&line.parse()?);
+    }
+    Ok(checker.finish())
 }
 
 /// The totals of a history and its violations.

@@ -14,7 +14,9 @@ impl Check for PhantomCheck {
         };
         // Report the violation only on the first read of the value.
         let is_known = state.slot(partition, offset).read == Some(value);
-        if !is_known && state.sent(value).is_none_or(|sent| sent.partition != partition) {
+        let is_sent =
+            state.sent(value).is_some_and(|sent| sent.partition == partition || sent.details().may_repeat);
+        if !is_known && !is_sent {
             let index = context.index;
             found.add(|| {
                 format!("{partition} offset {offset}: no producer had sent {value} there (operation {index})")

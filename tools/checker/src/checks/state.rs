@@ -1,12 +1,12 @@
 //! The state that several checks share: the outcome of each value, and the contents of each partition.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quire_protocol::{BrokerId, Offset, TopicPartition};
 
 use super::{Event, EventContext};
-use crate::history::{Phase, Process, Value};
+use crate::history::{ApplicationAction, Layout, Outcome, Phase, Process, Read, SendDetails, Value};
 
 /// A summary of the history so far.
 #[derive(Debug, Default)]
@@ -15,7 +15,19 @@ pub(super) struct HistoryState {
     partitions: BTreeMap<TopicPartition, Partition>,
     /// The next offset that each consumer should receive.
     positions: BTreeMap<(Process, TopicPartition), Offset>,
+    /// A transaction that is not here has had no commit requested.
+    outcomes: BTreeMap<Value, Outcome>,
+    /// The transactions of which a record was read.
+    read_transactions: BTreeSet<Value>,
+    required_reads: BTreeMap<(Process, TopicPartition), RequiredRead>,
     lag_max: Duration,
+}
+
+/// The records of one partition that reached a process which must read them all.
+#[derive(Debug)]
+pub(super) struct RequiredRead {
+    pub from: Offset,
+    pub received: BTreeMap<Offset, Value>,
 }
 
 #[derive(Debug, Clone)]
@@ -30,6 +42,8 @@ pub(super) struct SentValue {
     /// The offset at which the value was first read.
     pub read_at: Option<Offset>,
     pub is_read_finally: bool,
+    /// `None` for a plain record, because a long drill keeps millions of these.
+    details: Option<Box<SendDetails>>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,6 +54,7 @@ pub(super) enum SendOutcome {
         offset: Offset,
         time: Duration,
     },
+    AcknowledgedWithoutOffset,
     Refused,
     Unknown,
 }
@@ -48,6 +63,7 @@ pub(super) enum SendOutcome {
 #[derive(Debug, Default)]
 pub(super) struct Partition {
     pub slots: BTreeMap<Offset, OffsetValues>,
+    pub layout: Layout,
     pub log_start: Offset,
     /// The highest offset acknowledged.
     pub acknowledged: Option<Offset>,
@@ -93,6 +109,50 @@ impl HistoryState {
         self.partitions.get(&partition)
     }
 
+    pub fn all_partitions(&self) -> impl Iterator<Item = TopicPartition> {
+        self.partitions.keys().copied()
+    }
+
+    pub fn layout(&self, partition: TopicPartition) -> Layout {
+        self.partitions.get(&partition).map_or(Layout::Dense, |partition| partition.layout)
+    }
+
+    pub fn required_reads(&self) -> impl Iterator<Item = (&(Process, TopicPartition), &RequiredRead)> {
+        self.required_reads.iter()
+    }
+
+    /// Returns whether the value's transaction was aborted, or ended without a request to commit.
+    pub fn is_aborted(&self, sent: &SentValue) -> bool {
+        let Some(transaction) = sent.details().transaction else { return false };
+        !matches!(self.outcomes.get(&transaction), Some(Outcome::Committed | Outcome::Unknown))
+    }
+
+    /// Returns whether the value has no transaction, or a committed one. Any read settles an unknown outcome as a commit.
+    pub fn is_committed(&self, sent: &SentValue) -> bool {
+        let Some(transaction) = sent.details().transaction else { return true };
+        match self.outcomes.get(&transaction) {
+            Some(Outcome::Unknown) => self.read_transactions.contains(&transaction),
+            outcome => outcome == Some(&Outcome::Committed),
+        }
+    }
+
+    /// Returns whether compaction or retention may have deleted the value.
+    pub fn may_be_deleted(&self, sent: &SentValue) -> bool {
+        // A value without a known offset may be the partition's first.
+        let offset = sent.offset().unwrap_or(Offset::ZERO);
+        self.layout(sent.partition) == Layout::Compacted || offset < self.log_start(sent.partition)
+    }
+
+    /// Returns the committed records of a partition that were acknowledged with an offset or read, in order.
+    pub fn committed_records(&self, partition: TopicPartition) -> impl Iterator<Item = (Read, &SentValue)> {
+        let slots = self.partitions.get(&partition).into_iter().flat_map(|partition| &partition.slots);
+        let records = slots.filter_map(|(offset, slot)| {
+            let value = slot.client_value()?;
+            Some((Read { offset: *offset, value }, self.sent(value)?))
+        });
+        records.filter(|(_, sent)| sent.outcome != SendOutcome::Refused && self.is_committed(sent))
+    }
+
     pub fn slot(&self, partition: TopicPartition, offset: Offset) -> OffsetValues {
         let slot = self.partitions.get(&partition).and_then(|partition| partition.slots.get(&offset));
         slot.copied().unwrap_or_default()
@@ -112,7 +172,7 @@ impl HistoryState {
         for sent in self.sent.values() {
             tally.sent += 1;
             match sent.outcome {
-                SendOutcome::Acknowledged { .. } => {
+                SendOutcome::Acknowledged { .. } | SendOutcome::AcknowledgedWithoutOffset => {
                     tally.acknowledged += 1;
                     tally.read_back += u64::from(sent.read_at.is_some());
                 }
@@ -125,7 +185,7 @@ impl HistoryState {
 
     pub fn apply(&mut self, context: &EventContext, event: &Event) {
         match *event {
-            Event::Invoked { partition, value } => {
+            Event::Invoked { partition, value, details } => {
                 let acknowledged_before = self.partitions.entry(partition).or_default().acknowledged;
                 self.sent.entry(value).or_insert(SentValue {
                     process: context.process,
@@ -135,6 +195,7 @@ impl HistoryState {
                     outcome: SendOutcome::Pending,
                     read_at: None,
                     is_read_finally: false,
+                    details: (details != SendDetails::PLAIN).then(|| Box::new(details)),
                 });
             }
             Event::Acknowledged { partition, value, offset, .. } => {
@@ -145,6 +206,9 @@ impl HistoryState {
                 slot.is_contested |= slot.read.is_some_and(|read| read != value);
                 slot.acknowledged.get_or_insert(value);
             }
+            Event::AcknowledgedWithoutOffset { value } => {
+                self.complete_send(value, SendOutcome::AcknowledgedWithoutOffset)
+            }
             Event::Refused { value } => self.complete_send(value, SendOutcome::Refused),
             Event::Unknown { value } => self.complete_send(value, SendOutcome::Unknown),
             Event::Seek { partition, offset } => {
@@ -152,7 +216,10 @@ impl HistoryState {
             }
             Event::Read { partition, phase, read } => {
                 self.positions.insert((context.process, partition), Offset(read.offset.0 + 1));
-                self.read_value(context, phase, read.value, read.offset);
+                self.read_value(context, phase, partition, read);
+                if let Some(required) = self.required_reads.get_mut(&(context.process, partition)) {
+                    required.received.insert(read.offset, read.value);
+                }
                 let partition = self.partitions.entry(partition).or_default();
                 partition.read(phase, read.value, read.offset);
             }
@@ -166,6 +233,26 @@ impl HistoryState {
                 let partition = self.partitions.entry(partition).or_default();
                 partition.log_start = partition.log_start.max(offset);
             }
+            Event::Application(action) => self.apply_application(context, action),
+        }
+    }
+
+    fn apply_application(&mut self, context: &EventContext, action: ApplicationAction) {
+        match action {
+            ApplicationAction::Layout(partition, layout) => {
+                self.partitions.entry(partition).or_default().layout = layout
+            }
+            ApplicationAction::MustRead(partition, from) => {
+                let required = RequiredRead { from, received: BTreeMap::new() };
+                self.required_reads.entry((context.process, partition)).or_insert(required);
+            }
+            ApplicationAction::Commit(transaction) => {
+                self.outcomes.entry(transaction).or_insert(Outcome::Unknown);
+            }
+            ApplicationAction::End(transaction, outcome) => {
+                self.outcomes.insert(transaction, outcome);
+            }
+            _ => {}
         }
     }
 
@@ -176,9 +263,19 @@ impl HistoryState {
         }
     }
 
-    fn read_value(&mut self, context: &EventContext, phase: Phase, value: Value, offset: Offset) {
+    fn read_value(&mut self, context: &EventContext, phase: Phase, partition: TopicPartition, read: Read) {
+        let Read { offset, value } = read;
         let Some(sent) = self.sent.get_mut(&value) else { return };
-        sent.is_read_finally |= phase == Phase::Final;
+        self.read_transactions.extend(sent.details().transaction);
+
+        // A permitted second copy does not replace the acknowledged one.
+        let is_other_copy = match sent.outcome {
+            SendOutcome::Acknowledged { offset: acknowledged, .. } => {
+                (sent.partition, acknowledged) != (partition, offset)
+            }
+            _ => false,
+        };
+        sent.is_read_finally |= phase == Phase::Final && !(is_other_copy && sent.details().may_repeat);
         if sent.read_at.replace(sent.read_at.unwrap_or(offset)).is_some() || phase == Phase::Final {
             return;
         }
@@ -189,6 +286,10 @@ impl HistoryState {
 }
 
 impl SentValue {
+    pub fn details(&self) -> &SendDetails {
+        self.details.as_deref().unwrap_or(&SendDetails::PLAIN)
+    }
+
     /// Returns the offset at which the value was acknowledged, or else read.
     pub fn offset(&self) -> Option<Offset> {
         match self.outcome {

@@ -1,22 +1,32 @@
 //! Unseen: a value was acknowledged, but neither it nor any higher offset was ever read.
 
 use super::state::{HistoryState, SendOutcome};
-use super::{Check, Event, EventContext, Findings};
+use super::{Check, Findings};
 
 pub(super) struct Unseen;
 
 impl Check for Unseen {
-    fn observe(&mut self, _: &EventContext, _: &Event, _: &HistoryState, _: &mut Findings) {}
-
     fn check_at_end(&mut self, state: &HistoryState, found: &mut Findings) {
         for (value, sent) in state.all_sent().filter(|(_, sent)| sent.read_at.is_none()) {
-            let SendOutcome::Acknowledged { offset, .. } = sent.outcome else { continue };
             let Some(partition) = state.partition(sent.partition) else { continue };
-            if offset >= partition.checked_end_offset().max(partition.log_start) {
-                let end = partition.checked_end_offset();
-                found.add(|| {
+            if !state.is_committed(sent) || state.may_be_deleted(sent) {
+                continue;
+            }
+
+            let end = partition.checked_end_offset();
+            match sent.outcome {
+                SendOutcome::Acknowledged { offset, .. } if offset >= end => found.add(|| {
                     format!("{} offset {offset}: {value} was acknowledged; read up to {end}", sent.partition)
-                });
+                }),
+                SendOutcome::AcknowledgedWithoutOffset => {
+                    found.add(|| {
+                        format!(
+                            "{}: {value} was acknowledged without an offset, and never read",
+                            sent.partition
+                        )
+                    });
+                }
+                _ => {}
             }
         }
     }

@@ -9,8 +9,10 @@
 //! ```
 //! The completion of a send repeats its value, because one process may have many sends in flight.
 
+mod applications;
 mod transfers;
 
+pub use applications::{ApplicationAction, KeyOffset, Layout, SendDetails};
 pub use transfers::{Entry, EntryRead, Outcome, TransferAction};
 
 use std::fmt;
@@ -88,10 +90,11 @@ pub enum Action {
     Send {
         partition: TopicPartition,
         value: Value,
-        /// The assigned offset; only for `Ok`.
+        /// The assigned offset; only for `Ok`. Kafka's clients can also report a success without an offset.
         offset: Option<Offset>,
         /// The leader epoch in the acknowledgement; only for `Ok`.
         epoch: Option<LeaderEpoch>,
+        details: SendDetails,
     },
     /// A process starts reading a partition at an offset, with no records buffered.
     Seek {
@@ -144,6 +147,8 @@ pub enum Action {
     },
     /// An operation of a drill with transactions.
     Transfer(TransferAction),
+    /// An operation of an application with transactions, groups or keys.
+    Application(ApplicationAction),
     /// A comment, such as the start or end of a fault.
     Note(String),
 }
@@ -231,10 +236,11 @@ impl fmt::Display for Action {
             records.iter().try_for_each(|record| write!(f, " {record}"))
         };
         match self {
-            Action::Send { partition, value, offset, epoch } => {
+            Action::Send { partition, value, offset, epoch, details } => {
                 write!(f, "send {partition} {value}")?;
                 offset.iter().try_for_each(|offset| write!(f, " at {offset}"))?;
-                epoch.iter().try_for_each(|epoch| write!(f, " epoch {epoch}"))
+                epoch.iter().try_for_each(|epoch| write!(f, " epoch {epoch}"))?;
+                details.fmt(f)
             }
             Action::Seek { partition, offset } => write!(f, "seek {partition} {offset}"),
             Action::Poll { partition, phase, records } => {
@@ -253,6 +259,7 @@ impl fmt::Display for Action {
             }
             Action::LogStart { partition, offset } => write!(f, "log-start {partition} {offset}"),
             Action::Transfer(action) => write!(f, "transfer {action}"),
+            Action::Application(action) => action.fmt(f),
             Action::Note(text) => write!(f, "note {}", text.replace('\n', " ")),
         }
     }
@@ -301,6 +308,9 @@ fn parse_action(text: &str) -> Option<Action> {
     if name == "transfer" {
         return TransferAction::parse(rest).map(Action::Transfer);
     }
+    if let Some(action) = ApplicationAction::parse(text) {
+        return Some(Action::Application(action));
+    }
     let mut words = rest.split(' ');
     let phase = match name {
         "poll" => Some(if words.next()? == "live" { Phase::Live } else { Phase::Final }),
@@ -310,17 +320,17 @@ fn parse_action(text: &str) -> Option<Action> {
     let action = match name {
         "send" => {
             let value = parse_value(words.next()?)?;
-            let (mut offset, mut epoch) = (None, None);
+            let (mut offset, mut epoch, mut details) = (None, None, SendDetails::PLAIN);
             while let Some(word) = words.next() {
                 match word {
                     "at" if offset.is_none() && epoch.is_none() => {
                         offset = Some(parse_offset(words.next()?)?);
                     }
                     "epoch" if epoch.is_none() => epoch = Some(parse_epoch(words.next()?)?),
-                    _ => return None,
+                    _ => details.parse(word, &mut words)?,
                 }
             }
-            Action::Send { partition, value, offset, epoch }
+            Action::Send { partition, value, offset, epoch, details }
         }
         "seek" => Action::Seek { partition, offset: parse_offset(words.next()?)? },
         "log-start" => Action::LogStart { partition, offset: parse_offset(words.next()?)? },
@@ -414,7 +424,13 @@ mod tests {
         let phase = prop_oneof![Just(Phase::Live), Just(Phase::Final)];
         prop_oneof![
             (partition(), value(), proptest::option::of(offset()), proptest::option::of(epoch())).prop_map(
-                |(partition, value, offset, epoch)| Action::Send { partition, value, offset, epoch }
+                |(partition, value, offset, epoch)| Action::Send {
+                    partition,
+                    value,
+                    offset,
+                    epoch,
+                    details: SendDetails::PLAIN
+                }
             ),
             (partition(), offset()).prop_map(|(partition, offset)| Action::Seek { partition, offset }),
             (partition(), phase, any_reads()).prop_map(|(partition, phase, records)| Action::Poll {

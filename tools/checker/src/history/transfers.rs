@@ -45,7 +45,7 @@ pub struct EntryRead {
     pub entry: Entry,
 }
 
-/// The outcome of a transfer, as its producer saw it.
+/// The outcome of a transaction, as its producer saw it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Outcome {
     /// The commit was acknowledged.
@@ -69,6 +69,10 @@ impl Outcome {
             Outcome::Abandoned => "abandoned",
             Outcome::Unknown => "unknown",
         }
+    }
+
+    pub(super) fn parse(word: &str) -> Option<Outcome> {
+        Outcome::ALL.into_iter().find(|outcome| outcome.name() == word)
     }
 }
 
@@ -119,11 +123,7 @@ impl TransferAction {
             }
             "stored" => TransferAction::Stored(parse_value(first)?),
             "commit" => TransferAction::Commit(parse_value(first)?),
-            "end" => {
-                let word = words.next()?;
-                let outcome = Outcome::ALL.into_iter().find(|outcome| outcome.name() == word)?;
-                TransferAction::End(parse_value(first)?, outcome)
-            }
+            "end" => TransferAction::End(parse_value(first)?, Outcome::parse(words.next()?)?),
             "read" => {
                 let partition = PartitionIndex(words.next()?.parse().ok()?);
                 let reads = words.by_ref().map(parse_read).collect::<Option<_>>()?;
