@@ -28,6 +28,7 @@ mod restore;
 mod retired_hashes;
 mod retries;
 mod service_process;
+mod spoiled_logs;
 mod sqlite;
 mod support;
 mod torn_backups;

@@ -1,12 +1,15 @@
 //! Producers that send numbered records across broker restarts, and the check of their results.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use quire_checker::checks::Checker;
+use quire_checker::history::{Action, Kind, Operation, Phase, Process, Read, SendDetails, Value};
 use quire_client::{Client, Offset, PartitionIndex, Position, Record};
+use quire_protocol::{TopicId, TopicPartition};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
@@ -166,32 +169,46 @@ pub async fn read_partition(client: &Client, partition: u32) -> Result<BTreeMap<
     Ok(found)
 }
 
-/// Checks that acknowledged records are at their offsets, in order, and that all records were sent.
+/// Gives the checker the history of one partition: its producer's sends, and then a read of the whole log.
 ///
 /// # Errors
-/// The first mismatch.
+/// The checker's report, if it has a violation.
 pub fn check_acked_records(partition: u32, account: &SendLog, found: &BTreeMap<Offset, u64>) -> Result<()> {
-    for (index, (offset, counter)) in found.iter().enumerate() {
-        ensure!(offset.0 == index as u64, "partition {partition}: a gap before offset {offset}");
-        ensure!(*counter < account.sent, "partition {partition}: record {counter} was never sent");
+    let producer = partition;
+    let partition = TopicPartition { topic: TopicId([0; 16]), partition: PartitionIndex(partition) };
+    let send = |counter, offset, details| Action::Send {
+        partition,
+        value: Value { producer, counter },
+        offset,
+        epoch: None,
+        details,
+    };
+    let (mut checker, mut index) = (Checker::default(), 0);
+    let mut observe = |kind, action| {
+        checker.observe(&Operation { index, time: Duration::ZERO, process: Process(producer), kind, action });
+        index += 1;
+    };
+
+    // A lost response may duplicate a record. The first copies are still in order.
+    let details = SendDetails { is_ordered: true, may_repeat: true, ..SendDetails::PLAIN };
+    for counter in 0..account.sent {
+        observe(Kind::Invoke, send(counter, None, details));
     }
-    let mut previous = None;
     for (counter, offset) in &account.acknowledged {
-        let there = found.get(offset);
-        ensure!(
-            there == Some(counter),
-            "partition {partition}: {counter} was acknowledged at {offset}, found {there:?}"
-        );
-        ensure!(previous < Some(*offset), "partition {partition}: {counter} at {offset} is out of order");
-        previous = Some(*offset);
+        observe(Kind::Ok, send(*counter, Some(*offset), SendDetails::PLAIN));
     }
-    // A lost response may duplicate a record. First occurrences are still in order.
-    let mut first = HashSet::new();
-    for counter in found.values() {
-        let seen = first.len() as u64;
-        if first.insert(*counter) {
-            ensure!(*counter == seen, "partition {partition}: record {counter} stands before record {seen}");
-        }
+    // No record is stored before its predecessors, so the last stored record confirms them all.
+    let acknowledged_end = account.acknowledged.last().map_or(0, |(counter, _)| counter + 1);
+    let last_stored = found.values().copied().max().unwrap_or(0);
+    for counter in acknowledged_end..last_stored.min(account.sent) {
+        observe(Kind::Ok, send(counter, None, SendDetails::PLAIN));
     }
+
+    let records = found.iter().map(|(&offset, &counter)| Read { offset, value: Value { producer, counter } });
+    observe(Kind::Ok, Action::Seek { partition, offset: Offset::ZERO });
+    observe(Kind::Ok, Action::Poll { partition, phase: Phase::Final, records: records.collect() });
+
+    let verdict = checker.finish();
+    ensure!(verdict.is_clean(), "{verdict}");
     Ok(())
 }
