@@ -1,5 +1,5 @@
-// Transactional producers of Kafka's protocol 2, which librdkafka lacks. They write the events of clients.py.
-// Arguments: SEED BROKERS FOLDER.
+// Transactional producers of Kafka's protocol 2, which librdkafka lacks. They record their operations as clients.py does.
+// Arguments: PROCESS PROCESS SEED BROKERS FOLDER.
 import java.io.*;
 import java.time.Duration;
 import java.util.*;
@@ -14,45 +14,55 @@ public class Transactions extends Thread {
     final String name, bootstrap;
     final Random random;
     final PrintStream file;
+    final int process;
     int next;
 
-    Transactions(String name, String[] args) throws IOException {
+    Transactions(String name, String process, String[] args) throws IOException {
         this.name = name;
-        random = new Random((args[0] + name).hashCode());
-        bootstrap = args[1];
-        file = new PrintStream(new FileOutputStream(args[2] + "/" + name + ".jsonl"), true);
+        this.process = Integer.parseInt(process);
+        random = new Random((args[2] + name).hashCode());
+        bootstrap = args[3];
+        file = new PrintStream(new FileOutputStream(args[4] + "/" + name + ".operations"), true);
     }
 
-    void log(String op, String fields, Object... values) {
-        String head = String.format(Locale.ROOT, "{'time':%.4f,'by':'%s','op':'%s',", System.nanoTime() / 1e9, name, op);
-        file.print((head + String.format(fields, values) + "}\n").replace('\'', '"'));
+    void log(String operation) {
+        file.print(System.nanoTime() / 1000 + " " + process + " " + operation + "\n");
+    }
+
+    /** As `place` in ../operations.py. */
+    static String place(String topic, int partition) {
+        return HexFormat.of().formatHex(Arrays.copyOf(topic.getBytes(), 16)) + "-" + partition;
     }
 
     void send(Producer<String, String> producer, String topic, String txn) {
         int key = random.nextInt(400), partition = key % PARTITIONS.get(topic);
         boolean tombstone = topic.equals("compacted") && random.nextDouble() < 0.3;
-        String id = name + ":" + next++;
+        String id = process + ":" + next++;
         var record = new ProducerRecord<>(topic, partition, "k" + key, tombstone ? null : id + ".".repeat(random.nextInt(900)));
         record.headers().add("id", id.getBytes());
 
-        log("send", "'id':'%s','topic':'%s','partition':%d,'key':'k%d','tombstone':%b,'txn':'%s'",
-            id, topic, partition, key, tombstone, txn);
+        String send = "send " + place(topic, partition) + " " + id;
+        log("invoke " + send + " in-order in " + txn + " key " + key + (tombstone ? " tombstone" : ""));
         producer.send(record, (where, error) -> {
-            if (error == null) log("ack", "'id':'%s','offset':%d", id, where.offset());
-            else log("nack", "'id':'%s','error':'%s'", id, error.getClass().getSimpleName());
+            if (error == null) {
+                log("ok " + send + (where.hasOffset() ? " at " + where.offset() : ""));
+            } else {
+                log("info " + send);
+                log("info note error " + error.getClass().getSimpleName());
+            }
         });
     }
 
     /** Returns whether the producer may go on. A call that timed out is repeated; a commit that failed is aborted. */
     boolean end(Producer<String, String> producer, String txn, boolean commit) {
-        log("end", "'txn':'%s','commit':%b", txn, commit);
+        if (commit) log("invoke commit " + txn);
         for (int attempt = 0; attempt < 6; attempt++) {
             try {
                 if (commit) producer.commitTransaction(); else producer.abortTransaction();
-                log("ended", "'txn':'%s','outcome':'%s'", txn, commit ? "committed" : "aborted");
+                log(commit ? "ok end " + txn + " committed" : "fail end " + txn + " aborted");
                 return true;
             } catch (RuntimeException error) {
-                log("error", "'txn':'%s','error':'java %s %s'", txn, commit ? "commit" : "abort", error.getClass().getSimpleName());
+                log("info note error java " + (commit ? "commit " : "abort ") + error.getClass().getSimpleName());
                 if (error instanceof TimeoutException) continue;
                 if (!commit) return false;
                 commit = false;
@@ -72,7 +82,7 @@ public class Transactions extends Thread {
             try {
                 producer.initTransactions();
                 while (running) {
-                    String txn = name + ":" + next++;
+                    String txn = process + ":" + next++;
                     double choice = random.nextDouble();
                     producer.beginTransaction();
                     send(producer, "outcomes", txn);
@@ -84,7 +94,7 @@ public class Transactions extends Thread {
                     sleep(random.nextInt(100));
                 }
             } catch (RuntimeException | InterruptedException error) {
-                log("error", "'error':'java %s'", error.getClass().getSimpleName());
+                log("info note error java " + error.getClass().getSimpleName());
             } finally {
                 producer.close(Duration.ZERO);
             }
@@ -92,7 +102,7 @@ public class Transactions extends Thread {
     }
 
     public static void main(String[] args) throws Exception {
-        var threads = List.of(new Transactions("java1", args), new Transactions("java2", args));
+        var threads = List.of(new Transactions("java1", args[0], args), new Transactions("java2", args[1], args));
         threads.forEach(Thread::start);
         Runtime.getRuntime().addShutdownHook(new Thread(() -> {
             running = false;

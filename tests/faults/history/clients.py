@@ -13,10 +13,12 @@ from pathlib import Path
 from random import Random
 from typing import Any
 
-from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaException, Producer, TopicPartition
+from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaException, Producer, TopicPartition, murmur2
+
+from operations import place
 
 from .events import Recorder
-from .model import PARTITIONS, READ_TOPICS
+from .model import PARTITIONS, PROCESSES, READ_TOPICS
 
 KIND, NAME, QUIRE, SEED, BROKERS, FOLDER = sys.argv[1:]
 CLIENT: dict[str, object] = {
@@ -38,7 +40,9 @@ NO_RECORD = 7
 
 random = Random(f"{SEED} {NAME}")
 record = Recorder(Path(FOLDER), NAME)
-ids = (f"{NAME}:{number}" for number in itertools.count())
+ids = (f"{PROCESSES[NAME]}:{number}" for number in itertools.count())
+# A member's name starts with its group's.
+GROUP = NAME.split(".")[0].rstrip("0123456789")
 is_running = True
 
 
@@ -54,7 +58,7 @@ def idempotent() -> None:
                 time.sleep(random.expovariate(40))
             producer.flush(30)
         except PRODUCER_ERRORS as error:
-            record("error", error=str(error))
+            record.note("error", str(error))
 
 
 def transactional() -> None:
@@ -70,14 +74,13 @@ def transactional() -> None:
 
 def transform() -> None:
     """Copies the input to the group's own topic, exactly once. The name is GROUP.NUMBER."""
-    group = NAME.split(".")[0]
-    consumer = member(group, protocol=group)
+    consumer = member(protocol=GROUP)
     producer = transactional_producer(NAME)
     while is_running:
         if (first := take(consumer)) is None:
             continue
 
-        outcome = copy_batch(consumer, producer, first, f"output-{group}")
+        outcome = copy_batch(consumer, producer, first, f"output-{GROUP}")
         if outcome is None:
             producer.purge()
             producer = transactional_producer(NAME)
@@ -90,14 +93,14 @@ def transform() -> None:
 def grouped() -> None:
     """A member that commits by hand, and now and then leaves and joins again."""
     while is_running:
-        consumer = member("plain", protocol="consumer")
+        consumer = member(protocol="consumer")
         leave_at = time.monotonic() + random.uniform(20, 90)
         while is_running and time.monotonic() < leave_at:
             ends = {}
             commit_at = time.monotonic() + 0.3
             while time.monotonic() < commit_at:
                 if (message := take(consumer)) is not None:
-                    record_read("got", message)
+                    record_delivery(message)
                     ends[message.partition()] = message.offset() + 1
             commit_offsets(consumer, ends)
         consumer.close()
@@ -108,7 +111,7 @@ def reader() -> None:
     consumer.assign([TopicPartition(topic, index, OFFSET_BEGINNING) for topic in READ_TOPICS for index in range(PARTITIONS[topic])])
     while is_running:
         if (message := take(consumer)) is not None:
-            record_read("read", message)
+            record("ok", "poll", "live", place(message.topic(), message.partition()), f"{message.offset()}={id_of(message)}")
 
 
 def native_reader() -> None:
@@ -118,7 +121,7 @@ def native_reader() -> None:
     signal.signal(signal.SIGTERM, lambda *_: child.terminate())
     assert child.stdout
     for row in map(json.loads, child.stdout):
-        record("read", topic=topic, partition=row["partition"], offset=row["offset"], id=row["headers"][0]["value"])
+        record("ok", "poll", "live", place(topic, row["partition"]), f"{row['offset']}={row['headers'][0]['value']}")
 
 
 def conditional() -> None:
@@ -129,39 +132,46 @@ def conditional() -> None:
 
     while is_running:
         time.sleep(random.expovariate(8))
-        key = f"k{random.randrange(3)}"
-        began = time.monotonic()
+        number = random.randrange(3)
+        key = f"k{number}"
+        where = place("indexed", murmur2(key.encode(), PARTITIONS["indexed"]))
+        record("invoke", "get", where, number)
         got = quire("get", "indexed", key)
         if got.returncode not in (0, NO_RECORD):
-            record("error", error=f"get {got.returncode} {got.stderr[-160:]}")
+            record.note("error", "get", got.returncode, got.stderr[-160:])
             continue
         latest = json.loads(got.stdout) if got.returncode == 0 else {}
-        record("get", key=key, offset=latest.get("offset"), id=latest.get("value"), began=began)
+        record("ok", "got", where, f"{latest['offset']}={latest['value']}" if latest else "none")
 
-        id = next(ids)
-        record("cas", id=id, key=key, expected=latest.get("offset"))
-        done = quire("produce", "indexed", id, "--key", key, "--if-key-offset", str(latest.get("offset", "none")))
+        id, expected = next(ids), str(latest.get("offset", "none"))
+        record("invoke", "send", where, id, "key", number, "expects", expected)
+        done = quire("produce", "indexed", id, "--key", key, "--if-key-offset", expected)
         if done.returncode == 0:
-            record("cas-ok", id=id, offset=json.loads(done.stdout)["last_offset"])
+            record("ok", "send", where, id, "at", json.loads(done.stdout)["last_offset"])
         elif done.returncode == CONFLICT:
-            record("cas-conflict", id=id, offset=json.loads(done.stdout)["current_offset"])
+            current = json.loads(done.stdout)["current_offset"]
+            record("fail", "conflict", id, "none" if current is None else current)
         else:
-            record("error", id=id, error=f"cas {done.returncode} {done.stderr[-200:]}")
+            record.note("error", "cas", done.returncode, done.stderr[-200:])
 
 
-def send(producer: Producer, topic: str, partition: int, *, key: str | None = None, **fields: str) -> None:
-    id = next(ids)
+def send(producer: Producer, topic: str, partition: int, *details: str, key: int | None = None) -> None:
+    """The details are words of the history, such as the record's transaction."""
+    id, where = next(ids), place(topic, partition)
     is_tombstone = topic == "compacted" and random.random() < 0.3
 
     def delivered(error: Any, message: Any) -> None:
         if error:
-            record("nack", id=id, error=error.name())
+            record("info", "send", where, id)
+            record.note("error", error.name())
+        elif (offset := message.offset()) is None or offset < 0:
+            record("ok", "send", where, id)
         else:
-            record("ack", id=id, offset=message.offset())
+            record("ok", "send", where, id, "at", offset)
 
-    record("send", id=id, topic=topic, partition=partition, key=key, tombstone=is_tombstone, **fields)
+    record("invoke", "send", where, id, "in-order", *details, "" if key is None else f"key {key}", "tombstone" * is_tombstone)
     value = None if is_tombstone else id.ljust(random.choice([40, 200, 1800]), ".")
-    producer.produce(topic, value, key, partition, on_delivery=delivered, headers={"id": id})
+    producer.produce(topic, value, None if key is None else f"k{key}", partition, on_delivery=delivered, headers={"id": id})
 
 
 def transactional_producer(id: str) -> Any:
@@ -172,7 +182,7 @@ def transactional_producer(id: str) -> Any:
             producer.init_transactions(15)
             return producer
         except KafkaException as error:
-            record("error", error=f"init {error.args[0].name()}")
+            record.note("error", f"init {error.args[0].name()}")
     return None
 
 
@@ -184,12 +194,12 @@ def write_transaction(producer: Producer) -> bool:
         producer.begin_transaction()
         for topic in ["outcomes", *random.choices(["outcomes", "compacted", "compacted", "expiring"], k=random.randint(1, 6))]:
             key = random.randrange(400)
-            send(producer, topic, key % PARTITIONS[topic], key=f"k{key}", txn=txn)
+            send(producer, topic, key % PARTITIONS[topic], "in", txn, key=key)
         # An abort would discard the records before they reach a log.
         if ending != "commit" or random.random() < 0.3:
             producer.flush(12)
     except PRODUCER_ERRORS as error:
-        record("error", txn=txn, error=f"send {error!s:.60}")
+        record.note("error", f"send {error!s:.60}")
         ending = "abort"
     return ending != "abandon" and end_transaction(producer, txn, commit=ending == "commit") is not None
 
@@ -205,26 +215,27 @@ def copy_batch(consumer: Consumer, producer: Producer, first: Any, topic: str) -
     try:
         producer.begin_transaction()
         for message in messages:
-            send(producer, topic, random.randrange(PARTITIONS[topic]), txn=txn, source=record_read("took", message))
+            send(producer, topic, random.randrange(PARTITIONS[topic]), "in", txn, "copies", record_delivery(message))
         producer.send_offsets_to_transaction([TopicPartition("input", *end) for end in ends.items()], metadata, 10)
     except PRODUCER_ERRORS as error:
-        record("error", txn=txn, error=f"offsets {error!s:.60}")
+        record.note("error", f"offsets {error!s:.60}")
         commit = False
     return end_transaction(producer, txn, commit=commit and assignment == consumer.assignment())
 
 
 def end_transaction(producer: Producer, txn: str, *, commit: bool) -> str | None:
     """Follows librdkafka's manual. Returns the outcome, or None if the producer must be replaced."""
-    record("end", txn=txn, commit=commit)
+    if commit:
+        record("invoke", "commit", txn)
     for _ in range(6):
         try:
             (producer.commit_transaction if commit else producer.abort_transaction)(10)
             outcome = "committed" if commit else "aborted"
-            record("ended", txn=txn, outcome=outcome)
+            record("ok" if commit else "fail", "end", txn, outcome)
             return outcome
         except KafkaException as exception:
             error = exception.args[0]
-            record("error", txn=txn, error=f"{'commit' if commit else 'abort'} {error.name()}")
+            record.note("error", f"{'commit' if commit else 'abort'} {error.name()}")
             if error.txn_requires_abort():
                 commit = False
             elif not error.retriable():
@@ -232,18 +243,22 @@ def end_transaction(producer: Producer, txn: str, *, commit: bool) -> str | None
     return None
 
 
-def member(group: str, *, protocol: str) -> Consumer:
+def member(*, protocol: str) -> Consumer:
     session = {"session.timeout.ms": 6000, "heartbeat.interval.ms": 1000} if protocol == "classic" else {}
-    consumer = Consumer(CONSUMER | session | {"group.id": group, "group.protocol": protocol, "socket.timeout.ms": 5000})
+    consumer = Consumer(CONSUMER | session | {"group.id": GROUP, "group.protocol": protocol, "socket.timeout.ms": 5000})
     subscribe(consumer)
     return consumer
 
 
 def subscribe(consumer: Consumer) -> None:
-    def callback(op: str) -> object:
-        return lambda _, places: record(op, partitions=[place.partition for place in places])
+    def assigned(_: Consumer, partitions: list[TopicPartition]) -> None:
+        for one in partitions:
+            record("info", "assigned", place("input", one.partition), PROCESSES[GROUP])
 
-    consumer.subscribe(["input"], on_assign=callback("assigned"), on_revoke=callback("revoked"), on_lost=callback("revoked"))
+    def revoked(_: Consumer, partitions: list[TopicPartition]) -> None:
+        record.note("revoked", [one.partition for one in partitions])
+
+    consumer.subscribe(["input"], on_assign=assigned, on_revoke=revoked, on_lost=revoked)
 
 
 def take(consumer: Consumer) -> Any:
@@ -252,7 +267,7 @@ def take(consumer: Consumer) -> Any:
     if message is None or not message.error():
         return message
 
-    record("error", error=f"poll {message.error().name()}")
+    record.note("error", f"poll {message.error().name()}")
     # librdkafka does not repeat this request.
     if "fetch committed offset" in message.error().str():
         consumer.unsubscribe()
@@ -261,36 +276,41 @@ def take(consumer: Consumer) -> Any:
     return None
 
 
-def record_read(op: str, message: Any) -> str:
-    id: str = dict(message.headers())["id"].decode()
-    record(op, topic=message.topic(), partition=message.partition(), offset=message.offset(), id=id)
+def id_of(message: Any) -> str:
+    return str(dict(message.headers())["id"].decode())
+
+
+def record_delivery(message: Any) -> str:
+    """Returns the record's id."""
+    id = id_of(message)
+    record("ok", "delivered", place(message.topic(), message.partition()), PROCESSES[GROUP], f"{message.offset()}={id}")
     return id
 
 
 def commit_offsets(consumer: Consumer, ends: dict[int, int]) -> None:
-    owned = {place.partition for place in consumer.assignment()}
+    owned = {one.partition for one in consumer.assignment()}
     offsets = [TopicPartition("input", partition, end) for partition, end in ends.items() if partition in owned]
     if not offsets:
         return
     try:
-        for place in consumer.commit(offsets=offsets, asynchronous=False):
-            if not place.error:
-                record("committed", partition=place.partition, offset=place.offset)
+        for one in consumer.commit(offsets=offsets, asynchronous=False):
+            if not one.error:
+                record("ok", "committed", place("input", one.partition), PROCESSES[GROUP], one.offset)
     except KafkaException as error:
-        record("error", error=f"offset commit {error.args[0].name()}")
+        record.note("error", f"offset commit {error.args[0].name()}")
 
 
 def rewind(consumer: Consumer) -> None:
     while is_running and consumer.assignment():
         try:
-            for place in consumer.committed(consumer.assignment(), 5):
-                if place.error:
-                    raise KafkaException(place.error)
-                place.offset = max(place.offset, 0)
-                consumer.seek(place)
+            for one in consumer.committed(consumer.assignment(), 5):
+                if one.error:
+                    raise KafkaException(one.error)
+                one.offset = max(one.offset, 0)
+                consumer.seek(one)
             return
         except KafkaException as error:
-            record("error", error=f"rewind {error.args[0].name()}")
+            record.note("error", f"rewind {error.args[0].name()}")
             time.sleep(0.2)
 
 

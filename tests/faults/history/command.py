@@ -1,16 +1,19 @@
-"""Runs clients against three brokers under faults of hosts and networks, and judges their history. See history/README.md."""
+"""Runs clients against three brokers under faults of hosts and networks, and judges their history. See README.md."""
 import argparse
 import contextlib
 import random
 import sys
 from pathlib import Path
 
+import checker
 from harness import installs
 from harness.scratch import scratch
+from operations import format_history
 
-from . import checks, events, selftest
+from . import events, selftest
 from .faults import KINDS
 from .hosts import Hosts, enter_network
+from .model import PROCESSES
 from .summary import print_summary
 from .trial import Plan, Trial, history_classes
 
@@ -24,18 +27,24 @@ def parse(parser: argparse.ArgumentParser, arguments: list[str]) -> argparse.Nam
     parser.add_argument("--config", action="append", default=[], metavar="NAME=VALUE", help="a setting for all topics")
     parser.add_argument("--out", type=Path, metavar="FOLDER", help="keep the history, the logs and the data in this new folder")
     parser.add_argument("--check", type=Path, metavar="FOLDER", help="only judge the history of an earlier run")
-    parser.add_argument("--selftest", action="store_true", help="also spoil the history in many ways, which the checks must find")
+    parser.add_argument("--selftest", action="store_true", help="also spoil the history in many ways, which the checker must find")
     return parser.parse_args(arguments)
 
 
 def judge(folder: Path, *, with_selftest: bool) -> None:
-    recorded = events.load(folder)
-    history = events.History(recorded)
-    print_summary(history)
-    if found := checks.anomalies(history):
-        sys.exit("\n".join(f"FAILED {kind}: {len(examples)}, such as {examples[:3]}" for kind, examples in found.items()))
-    if with_selftest and (missed := list(selftest.missed_anomalies(recorded))):
-        sys.exit(f"FAILED: the checks miss {', '.join(missed)}")
+    operations = events.load(folder)
+    history = format_history(operations)
+    (folder / "history.txt").write_text(history)
+    print_summary(operations)
+
+    found = checker.violations(history)
+    found["process died"] = [note.action for note in events.notes(operations, "died")]
+    found["not recovered"] = [note.action for note in events.notes(operations, "stuck")]
+    found["unfinished"] = [] if " poll final " in history else ["the history has no final read"]
+    if failures := [f"FAILED {kind}: {'; '.join(examples[:3])}" for kind, examples in found.items() if examples]:
+        sys.exit("\n".join([*failures, f"processes: {', '.join(f'{number} {name}' for name, number in PROCESSES.items())}"]))
+    if with_selftest and (missed := list(selftest.missed_violations(history))):
+        sys.exit(f"FAILED: the checker misses {', '.join(missed)}")
     print("passed")
 
 
@@ -45,6 +54,7 @@ def main(parser: argparse.ArgumentParser, arguments: list[str]) -> None:
         judge(options.check, with_selftest=options.selftest)
         return
 
+    checker.rust_binary()
     # The namespace reaches no registry.
     installs.python()
     history_classes()

@@ -1,87 +1,96 @@
-"""Shows that the checks can fail: spoils a real history in one way at a time."""
-import json
-from collections.abc import Callable, Iterator
+"""Shows that the clients record all that the checker needs: spoils a real history in one way at a time."""
+import re
+from collections import Counter
+from collections.abc import Iterator
 
-from .checks import anomalies
-from .events import Event, History
+import checker
+from operations import place, topic_id
+
+from .model import PLAIN_GROUP, PROCESSES, REPLICAS
 
 FAR_OFFSET = 10**9
+INPUT = place("input", 0)
 
 
-def missed_anomalies(events: list[Event]) -> Iterator[str]:
-    before = anomalies(History(events))
-    text = json.dumps(events)
-    for index in range(len(Spoiled(events).ways())):
-        spoiled = Spoiled(json.loads(text))
-        kind, spoil = spoiled.ways()[index]
-        spoil()
-
-        after = anomalies(History([event for of_op in spoiled.of.values() for event in of_op]))
-        if len(after[kind]) <= len(before[kind]):
-            yield kind
+def missed_violations(history: str) -> Iterator[str]:
+    for number, (kind, spoiled) in enumerate(Spoiler(history).ways(), 1):
+        if kind not in checker.violations(spoiled):
+            yield f"{kind} (way {number})"
 
 
-class Spoiled(History):
-    def ways(self) -> list[tuple[str, Callable[[], object]]]:
-        """Each anomaly, with a function that causes it."""
-        inputs = self.final("input")["records"]
-        read = self.first("read", topic="input")
-        appends = self.of["cas-ok"]
-        return [
-            ("lost", lambda: self.final("input", replica=1)["records"].pop(3)),
-            ("lost", lambda: self.final("expiring", replica=2)["records"].pop()),
-            ("duplicate", lambda: inputs.append([FAR_OFFSET, inputs[0][1]])),
-            ("reordered", self.swap),
-            ("inconsistent-offset", lambda: read.update(id=self.of["send"][-1]["id"])),
-            ("aborted-read", lambda: read.update(id=next(self.transactions("aborted"))[0])),
-            ("phantom", lambda: read.update(id="unsent:1")),
-            ("torn-transaction", self.tear),
-            ("unstable-read", lambda: self.erase(read["id"])),
-            ("stuck-stable-offset", lambda: self.final("outcomes").update(stable=5)),
-            ("wrong-compacted-value", self.revive),
-            ("reader-skipped", lambda: self.of["read"].remove(read)),
-            ("reader-went-back", lambda: self.of["read"].append(read)),
-            ("transformed-twice", self.copy_twice),
-            ("never-transformed", lambda: self.erase(self.surviving("output-classic")[0]["id"])),
-            ("group-missed", self.of["got"].clear),
-            ("commit-forgotten", self.forget_commit),
-            ("condition-broken", lambda: self.first("cas", id=appends[-1]["id"]).update(expected=-5)),
-            ("condition-lost", lambda: self.erase(appends[-1]["id"])),
-            ("conflict-appended", lambda: self.of["cas-conflict"].append(appends[0] | {"op": "cas-conflict"})),
-            ("stale-get", lambda: self.of["get"][-1].update(offset=None, id=None)),
-        ]
+class Spoiler:
+    def __init__(self, history: str) -> None:
+        self.history = history
 
-    def final(self, topic: str, replica: int = 0) -> Event:
-        return [final for final in self.finals if final["topic"] == topic and final["partition"] == 0][replica]
+    def ways(self) -> Iterator[tuple[str, str]]:
+        """Each property, with a history that violates it."""
+        read = self.find(rf"^.* {PROCESSES['reader']} ok poll live {INPUT} \d+=(\S+)\n")
+        inputs = self.final("input", 2)
+        yield "missed records", self.edit(inputs, r" \d+=\S+", "")
+        yield "missed records", self.edit(self.final("expiring", 3), r" \d+=\S+$", "")
+        yield "duplicates", self.edit(inputs, "$", f" {FAR_OFFSET}={read[1]}")
+        yield "non-monotonic sends", self.swap()
+        yield "inconsistent offsets", self.edit(read, r"=\S+", f"={inputs[0].rpartition('=')[2]}")
+        yield "phantoms", self.edit(read, r"=\S+", "=999:0")
+        yield "lost writes", self.erase(read[1])
+        yield "missed records", self.history.replace(read[0], "")
+        yield "non-monotonic polls", self.history.replace(read[0], read[0] * 2)
+        yield "compacted values", self.revive()
+        yield from self.ways_of_transactions(read)
+        yield from self.ways_of_groups()
+        yield from self.ways_of_conditions()
 
-    def first(self, op: str, **fields: object) -> Event:
-        return next(event for event in self.of[op] if fields.items() <= event.items())
+    def ways_of_transactions(self, read: re.Match[str]) -> Iterator[tuple[str, str]]:
+        outcomes = dict(re.findall(r" end (\S+) (\w+)$", self.history, re.MULTILINE))
+        sends = re.findall(rf"invoke send {topic_id('outcomes')}-\d (\S+) .*\bin (\S+)", self.history)
+        sizes = Counter(txn for _, txn in sends)
+        aborted = next(id for id, txn in sends if outcomes.get(txn) == "aborted")
+        yield "aborted reads", self.edit(read, r"=\S+", f"={aborted}")
+        yield "torn transactions", self.erase(next(id for id, txn in sends if outcomes.get(txn) == "committed" and sizes[txn] > 1))
 
-    def transactions(self, outcome: str) -> Iterator[list[str]]:
-        return (ids for txn, ids in self.records_of.items() if self.reported[txn] == outcome)
+    def ways_of_groups(self) -> Iterator[tuple[str, str]]:
+        one, other, *_ = re.findall(r"=(\S+)", self.final("output-consumer", 1)[0])
+        source = self.find(rf"invoke send \S+ {other} .*copies (\S+)")[1]
+        yield "inexact copies", self.edit(self.find(rf"^.* invoke send \S+ {one} .*"), r"copies \S+", f"copies {source}")
+        yield "inexact copies", self.erase(one)
 
-    def erase(self, id: str) -> None:
-        for final in self.finals:
-            final["records"] = [record for record in final["records"] if record[1] != id]
+        group = PROCESSES[PLAIN_GROUP]
+        yield "missed records", re.sub(rf"^.* delivered {INPUT} {group} .*\n", "", self.history, flags=re.MULTILINE)
+        first = self.find(f"delivered {INPUT} {group} .*")[0]
+        yield "forgotten commits", f"{self.history}0 0 999 info assigned {INPUT} {group}\n0 0 999 ok {first}\n"
 
-    def swap(self) -> None:
-        one, other, *_ = (record for record in self.final("input")["records"] if record[1].startswith("idem1"))
-        one[1], other[1] = other[1], one[1]
+    def ways_of_conditions(self) -> Iterator[tuple[str, str]]:
+        append = self.find(rf"^.* ok send {topic_id('indexed')}-\d (\S+) at .*")
+        invocation = self.find(rf"^.* invoke send \S+ {append[1]} .*")
+        yield "broken conditions", self.edit(invocation, r"expects \S+", f"expects {FAR_OFFSET}")
+        yield "lost writes", self.erase(append[1])
+        yield "aborted reads", self.edit(append, "ok send .*", f"fail conflict {append[1]} {FAR_OFFSET}")
+        *_, last_get = re.finditer(r"^.* ok got .*", self.history, re.MULTILINE)
+        yield "stale gets", self.edit(last_get, r"\S+$", "none")
 
-    def tear(self) -> None:
-        wide = next(ids for ids in self.transactions("committed") if sum(self.sent[id]["topic"] == "outcomes" for id in ids) > 1)
-        self.erase(wide[0])
+    def find(self, pattern: str) -> re.Match[str]:
+        found = re.search(pattern, self.history, re.MULTILINE)
+        assert found, f"the history is too short to have {pattern}"
+        return found
 
-    def revive(self) -> None:
-        latest = {self.sent[id]["key"]: id for _, id in sorted(self.due["compacted", 0].items())}
-        deleted = {key for key, id in latest.items() if self.sent[id]["tombstone"]}
-        old = next(send["id"] for send in self.of["send"] if send["key"] in deleted and not send["tombstone"])
-        self.final("compacted")["records"].append([FAR_OFFSET, old])
+    def final(self, topic: str, host: int) -> re.Match[str]:
+        return self.find(rf"^\d+ \d+ {PROCESSES[REPLICAS[host]]} ok poll final {place(topic, 0)}.*")
 
-    def copy_twice(self) -> None:
-        one, other, *_ = self.surviving("output-consumer")
-        one["source"] = other["source"]
+    def edit(self, line: re.Match[str], pattern: str, replacement: str) -> str:
+        return self.history[: line.start()] + re.sub(pattern, replacement, line[0], count=1) + self.history[line.end() :]
 
-    def forget_commit(self) -> None:
-        self.of["assigned"].append({"time": 1e12, "by": "late", "op": "assigned", "partitions": [0]})
-        self.of["got"].append(self.first("got", partition=0) | {"time": 2e12, "by": "late"})
+    def erase(self, id: str) -> str:
+        """Removes a record from every replica."""
+        return re.sub(" poll final .*", lambda line: re.sub(rf" \d+={id}\b", "", line[0]), self.history)
+
+    def swap(self) -> str:
+        """Exchanges two invocations of one producer."""
+        one, other, *_ = re.findall(f" {PROCESSES['idem1']} invoke send {INPUT} .*", self.history)
+        return re.sub(f"{one}|{other}", lambda send: other if send[0] == one else one, self.history)
+
+    def revive(self) -> str:
+        """One replica loses the tombstones, and keeps the values that they delete."""
+        tombstones = set(re.findall(r"invoke send \S+ (\S+) .* tombstone", self.history))
+        reads = re.findall(rf" {PROCESSES['reader']} ok poll live {place('compacted', 0)} (\d+)=(\S+)", self.history)
+        values = "".join(f" {offset}={id}" for offset, id in reads if id not in tombstones)
+        return self.edit(self.final("compacted", 1), r" \d+=.*", values)

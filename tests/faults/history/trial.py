@@ -13,23 +13,26 @@ from harness import installs
 from harness.processes import SECONDS_MAX, Process, start, wait_for
 from harness.quire import binary
 from moving.side import library
+from operations import place, topic_id
 
 from .events import Recorder
 from .faults import REPLICA_LOSSES, Faults
 from .hosts import HOSTS, Hosts
-from .model import COPYING_GROUPS, INTERNAL_TOPICS, PARTITIONS, TOPICS
+from .model import (
+    COPYING_GROUPS,
+    INTERNAL_TOPICS,
+    JAVA_WRITERS,
+    KEPT_TOPICS,
+    MEMBERS,
+    PARTITIONS,
+    PLAIN_GROUP,
+    PROCESSES,
+    READERS,
+    REPLICAS,
+    TOPICS,
+    WRITERS,
+)
 
-# The clients' names, with their functions in clients.py.
-WRITERS = {
-    **dict.fromkeys(["idem1", "idem2"], "idempotent"),
-    **dict.fromkeys(["txn1", "txn2", "txn3-a", "txn3-b"], "transactional"),
-    **dict.fromkeys(["tcp.cas1", "tcp.cas2", "quic.cas3"], "conditional"),
-}
-MEMBERS = {
-    **dict.fromkeys(["classic.1", "classic.2", "consumer.1", "consumer.2"], "transform"),
-    **dict.fromkeys(["plain1", "plain2"], "grouped"),
-}
-READERS = {"reader": "reader", **dict.fromkeys(["tcp.outcomes", "tcp.compacted", "quic.outcomes"], "native_reader")}
 PLACES = [(topic, partition) for topic, count in PARTITIONS.items() for partition in range(count)]
 RECOVERY_SECONDS_MAX = 180
 
@@ -60,6 +63,7 @@ class Trial:
         for topic, (partitions, settings) in TOPICS.items():
             options = [f"--config={name}={value}" for name, value in (settings | self.plan.topic_settings).items()]
             self.cluster("topic", "create", topic, "--partitions", partitions, "--replicas", 3, *options)
+        self.declare_promises()
         try:
             self.start_clients()
             for topic in INTERNAL_TOPICS:
@@ -74,9 +78,19 @@ class Trial:
                 self.read_replicas(host)
         self.verify_logs()
 
+    def declare_promises(self) -> None:
+        for topic, partition in PLACES:
+            self.record("info", "layout", place(topic, partition), "compacted" if topic == "compacted" else "gaps")
+            # A native reader's name ends with its only topic.
+            readers = [name for name in READERS if topic in KEPT_TOPICS and name.partition(".")[2] in ("", topic)]
+            for name in [*readers, PLAIN_GROUP] if topic == "input" else readers:
+                self.record("info", "must-read", place(topic, partition), 0, by=name)
+        for group in COPYING_GROUPS:
+            self.record("info", "must-copy", topic_id("input"), topic_id(f"output-{group}"))
+
     def start_clients(self) -> None:
         cluster = self.cluster
-        commands = {"java": installs.java("Transactions", more=[history_classes()])}
+        commands = {"java": [*installs.java("Transactions", more=[history_classes()]), *map(PROCESSES.get, JAVA_WRITERS)]}
         for name, kind in (WRITERS | MEMBERS | READERS).items():
             commands[name] = installs.python_command(installs.python(), "-m", "history.clients", kind, name, binary())
         for name, command in commands.items():
@@ -87,7 +101,7 @@ class Trial:
         stopping = {name: self.clients.pop(name) for name in names}
         for name, process in stopping.items():
             if process.poll() is not None:
-                self.note("died", who=name, code=process.returncode)
+                self.note("died", name, "with the code", process.returncode)
             process.terminate()
 
         deadline = time.monotonic() + seconds
@@ -108,18 +122,18 @@ class Trial:
         while time.monotonic() < end:
             deck = deck or random.sample(plan.faults, len(plan.faults))
             kind = deck.pop()
-            self.note("fault", kind=kind)
+            self.note("fault", kind)
             for description in getattr(faults, kind)():
-                self.note("holding", what=description)
+                self.note("holding", description)
                 time.sleep(random.choice(plan.fault_seconds))
-            self.note("healed")
+            self.note("healed", kind)
 
             if kind in REPLICA_LOSSES and not self.expect(f"all replicas in sync after {kind}", self.cluster.is_ready):
                 return
             time.sleep(random.choice(plan.rest_seconds))
             for host, process in self.cluster.processes.items():
                 if process.poll() is not None:
-                    self.note("died", who=f"broker {host}", code=process.returncode)
+                    self.note("died", "broker", host, "with the code", process.returncode)
                     self.cluster.launch(host)
 
     def let_clients_finish(self) -> None:
@@ -129,7 +143,7 @@ class Trial:
         self.stop_clients([*WRITERS, "java"])
 
         no_lag = [0] * PARTITIONS["input"]
-        for group in [*COPYING_GROUPS, "plain"]:
+        for group in [*COPYING_GROUPS, PLAIN_GROUP]:
             self.expect(f"group {group} at the end", lambda: [row["lag"] for row in cluster.group(group)["partitions"]] == no_lag)
         self.stop_clients(MEMBERS)
 
@@ -153,41 +167,46 @@ class Trial:
     def read_replicas(self, host: int) -> None:
         kafka = library()
         settings = {"enable.auto.commit": False, "enable.partition.eof": True, "check.crcs": True, "auto.offset.reset": "earliest"}
-        records: dict[tuple[str, int], list[tuple[int, str]]] = {place: [] for place in PLACES}
+        records: dict[tuple[str, int], list[str]] = {where: [] for where in PLACES}
         stable: dict[tuple[str, int], int] = {}
         deadline = time.monotonic() + SECONDS_MAX
 
         with kafka.Consumer(settings | {"bootstrap.servers": self.cluster.address, "group.id": "unused"}) as consumer:
-            consumer.assign([kafka.TopicPartition(*place, kafka.OFFSET_BEGINNING) for place in PLACES])
+            consumer.assign([kafka.TopicPartition(*where, kafka.OFFSET_BEGINNING) for where in PLACES])
             while len(stable) < len(PLACES) and time.monotonic() < deadline:
                 for message in consumer.consume(1000, 0.2):
-                    place = message.topic(), message.partition()
+                    where = message.topic(), message.partition()
                     if not message.error():
                         id = message.value() if message.topic() == "indexed" else dict(message.headers())["id"]
-                        records[place].append((message.offset(), id.decode()))
+                        records[where].append(f"{message.offset()}={id.decode()}")
                     elif message.error().code() == kafka.KafkaError._PARTITION_EOF:
-                        stable[place] = message.offset()
+                        stable[where] = message.offset()
 
         for topic in TOPICS:
             for row in self.cluster.partitions(topic):
-                place = topic, row["partition"]
-                offsets = {"start": row["log_start"], "end": row["high_watermark"], "stable": stable.get(place)}
-                self.record("final", replica=host, topic=topic, partition=row["partition"], records=records[place], **offsets)
+                where = topic, row["partition"]
+                if stable.get(where) != row["high_watermark"]:
+                    self.note("stuck", f"{where} on host {host} is stable at {stable.get(where)} of {row['high_watermark']}")
+
+                start = row["log_start"] if topic == "expiring" else 0
+                self.record("info", "must-read", place(*where), start, by=REPLICAS[host])
+                self.record("ok", "poll", "final", place(*where), *records[where], by=REPLICAS[host])
+                self.record("info", "log-start", place(*where), start)
 
     def verify_logs(self) -> None:
         self.cluster.stop(HOSTS, signal.SIGTERM)
         for host in HOSTS:
             if not self.cluster.succeeds("log", "verify", self.cluster.data(host), timeout=SECONDS_MAX):
-                self.note("stuck", what=f"log verify of host {host}")
+                self.note("stuck", f"log verify of host {host}")
 
     def expect(self, what: str, condition: Callable[[], bool]) -> bool:
         began = time.monotonic()
         is_met = False
         with contextlib.suppress(AssertionError):
             is_met = wait_for(what, condition, RECOVERY_SECONDS_MAX)
-        self.note("recovered" if is_met else "stuck", what=what, seconds=round(time.monotonic() - began, 1))
+        self.note("recovered" if is_met else "stuck", what, f"after {time.monotonic() - began:.1f} s")
         return is_met
 
-    def note(self, op: str, **fields: object) -> None:
-        self.record(op, **fields)
-        print(time.strftime("%H:%M:%S"), op, *fields.values(), flush=True)
+    def note(self, *words: object) -> None:
+        self.record.note(*words)
+        print(time.strftime("%H:%M:%S"), *words, flush=True)

@@ -1,4 +1,4 @@
-"""Provokes every finding and many faults, and checks the status, the alerts and the advice. See incidents/README.md."""
+"""Provokes every finding and many faults, and checks the status, the alerts and the advice. See README.md."""
 import argparse
 import subprocess
 import sys

@@ -10,6 +10,7 @@ from typing import Any
 from harness.processes import wait_for
 
 from .ledger import Acknowledged, Stored
+from .records import violations
 from .service import Service
 from .terminal import PATIENCE_SECONDS, insist
 from .topic import Group, Topic, in_parallel
@@ -89,30 +90,31 @@ def check_records(topic: Topic) -> list[Stored]:
     began = time.monotonic()
     records: list[Stored] = []
     found_in: dict[str, str] = {}
+    elsewhere: set[str] = set()
 
-    def misplaced() -> list[Acknowledged]:
+    def awaited() -> list[Acknowledged]:
         records[:] = topic.terminal.read(topic.name)
         missing = ledger.missing(records, began)
+        elsewhere.clear()
         for name, period in ledger.renamed.items():
             values = {record.value for record in topic.terminal.read(name)} if missing else set()
             found_in.update(dict.fromkeys(values, name))
-            missing = [write for write in missing if not (write.record.value in values and period.overlaps(write))]
+            elsewhere.update(values & {write.record.value for write in missing if period.overlaps(write)})
+            missing = [write for write in missing if write.record.value not in elsewhere]
         return missing
 
-    if lost := [write.record for write in lasting(misplaced)]:
+    lost = [write.record for write in lasting(awaited)]
+    for violation in violations(ledger, records, began, elsewhere):
+        topic.transcript.find(f"{topic.name} fails a check: {violation}")
+    if lost:
         places = " or ".join({found_in.get(record.value, "no topic") for record in lost})
-        topic.transcript.find(f"{summarize(lost)} were acknowledged for {topic.name}, and are in {places}")
+        topic.transcript.note(f"{summarize(lost)} were acknowledged for {topic.name}, and are in {places}")
+        # The next audits must not wait for them again.
         for record in lost:
             del ledger.acknowledged[record.value]
 
     if returned := [record for record in records if record.value in ledger.purged_values]:
         topic.transcript.find(f"{topic.name} has {summarize(returned)} that were purged")
-    if moved := [write.record for write in ledger.moved(records, began)]:
-        topic.transcript.find(f"{topic.name} has {summarize(moved)} at other offsets than the acknowledged ones")
-    if reordered := ledger.reordered(records):
-        topic.transcript.find(f"{topic.name} has {summarize(reordered)} before records that were acknowledged earlier")
-    if duplicated := ledger.duplicated(records):
-        topic.transcript.find(f"{topic.name} has {summarize(duplicated)} of idempotent producers twice")
     return records
 
 

@@ -1,22 +1,20 @@
 """Installs the services."""
-import os
 import shutil
 from pathlib import Path
 
+from checker import rust_binary
 from harness import installs
-from harness.installs import FAULTS, KAFKA, TARGET, installed
+from harness.installs import FAULTS, KAFKA, installed
 
 
 def service_commands() -> dict[str, list[object]]:
     """The command for each library. It takes the brokers' addresses as its last argument."""
-    rust = Path(os.environ.get("QUIRE_SERVICE", TARGET / "debug/service")).absolute()
-    if not rust.exists():
-        raise installs.Skipped(f"{rust} is missing: run `cargo build --workspace --bins`, or set QUIRE_SERVICE")
+    rust = rust_binary()
     return {
         "java": installs.java("Service", more=[service_classes()]),
         "librdkafka": installs.python_command(installs.python(), FAULTS / "operating/services/librdkafka.py"),
         "kafka-go": [kafka_go_service() / "bin/service"],
-        "rust": [rust],
+        "rust": [rust, "service"],
     }
 
 

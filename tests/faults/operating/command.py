@@ -1,4 +1,4 @@
-"""An operator's commands, drawn from seeds, meet services with default settings. See operating/README.md."""
+"""An operator's commands, drawn from seeds, meet services with default settings. See README.md."""
 import argparse
 import itertools
 import os

@@ -2,9 +2,9 @@
 
 The services enter acknowledgements and deliveries. The operator enters only the changes that a command has announced.
 Every record has a value of its own, which identifies it. Times are seconds of the monotonic clock.
+The ledger knows which records the topic must have, and records.py has the checker judge them.
 """
 import math
-from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
@@ -12,8 +12,6 @@ from typing import Any, NamedTuple
 # A broker applies a deletion later than the controller, and accepts records until then.
 METADATA_LAG_SECONDS_MAX = 10
 LATE_SECONDS = 5
-# These libraries' producers are idempotent by default. A value begins with its library's name.
-IDEMPOTENT = ("java-", "rust-")
 
 
 class Stored(NamedTuple):
@@ -30,6 +28,11 @@ class Acknowledged(NamedTuple):
     record: Stored
     sent_at: float
     acknowledged_at: float
+
+    @property
+    def has_offset(self) -> bool:
+        """The response to a retry of an older batch has no offset."""
+        return self.record.offset >= 0
 
 
 class Period(NamedTuple):
@@ -195,8 +198,9 @@ class Ledger:
         """A forced promotion may lose the newest records. Returns them."""
         lost = [write.record for write in self.missing(kept, math.inf) if write.acknowledged_at >= since]
         # A producer that is not idempotent may have stored an earlier copy of a lost record.
-        retried = [write.record for write in self.moved(kept, math.inf) if write.acknowledged_at >= since]
-        for record in lost + retried:
+        newest = (write for write in self.acknowledged_before(math.inf) if write.acknowledged_at >= since)
+        retried = {write.record for write in newest if write.has_offset and self.is_certain(write)} - set(kept)
+        for record in retried.union(lost):
             del self.acknowledged[record.value]
         return lost
 
@@ -209,41 +213,10 @@ class Ledger:
         absent = (write for write in self.acknowledged_before(read_at) if write.record.value not in values)
         return [write for write in absent if not self.is_dropped(write)]
 
-    def moved(self, records: Iterable[Stored], read_at: float) -> list[Acknowledged]:
-        """The records that were acknowledged before a read, and that the read has only at other offsets.
-
-        A later acknowledgement may be for a retry, of which the read has only the first copy.
-        """
-        stored = set(records)
-        values = {record.value for record in stored}
-        # The response to a retry of an older batch has no offset.
-        placed = (write for write in self.certain_writes() if write.record.offset >= 0 and write.acknowledged_at < read_at)
-        return [write for write in placed if write.record.value in values and write.record not in stored]
-
-    def reordered(self, records: Iterable[Stored]) -> list[Stored]:
-        """The records that were sent after the acknowledgement of a later record in their partition."""
-        stored = set(records)
-        first_acknowledged: dict[int, float] = {}
-        found = []
-        for record, sent_at, acknowledged_at in sorted(self.certain_writes(), reverse=True):
-            if record in stored:
-                later = first_acknowledged.get(record.partition, math.inf)
-                first_acknowledged[record.partition] = min(later, acknowledged_at)
-                if later < sent_at:
-                    found.append(record)
-        return found
-
-    def duplicated(self, records: Iterable[Stored]) -> list[Stored]:
-        """The records of idempotent producers that a read has more than once."""
-        copies = Counter(record.value for record in records if record.value.startswith(IDEMPOTENT))
-        originals = (write.record for write in self.certain_writes() if write.record.value not in self.copied_values)
-        return [record for record in originals if copies[record.value] > 1]
-
-    def certain_writes(self) -> list[Acknowledged]:
-        """Leaves out the writes that were dropped, and those that another topic with this name may have acknowledged."""
+    def is_certain(self, write: Acknowledged) -> bool:
+        """False if the write was dropped, or if another topic with this name may have acknowledged it."""
         others = [*self.renamed.values(), *self.absences]
-        kept = (write for write in self.acknowledged_before(math.inf) if not self.is_dropped(write))
-        return [write for write in kept if not any(period.overlaps(write) for period in others)]
+        return not self.is_dropped(write) and not any(period.overlaps(write) for period in others)
 
     def is_dropped(self, write: Acknowledged) -> bool:
         partition, offset, _ = write.record

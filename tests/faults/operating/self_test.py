@@ -1,8 +1,9 @@
-"""Gives the ledger a correct history and a spoiled one for each rule. The harness runs this before any seed."""
+"""Gives the ledger and the checker a correct history and a spoiled one for each rule. The harness runs this before any seed."""
 from collections.abc import Callable
 
 from .ledger import Ledger, Period, Progress, Stored
 from .positions import Log, is_requested
+from .records import violations
 
 # Record N is sent at second 100 * N, and acknowledged a second later.
 RECORDS = [Stored(0, number, f"java-{number}") for number in range(4)]
@@ -26,38 +27,50 @@ def consumed(records: list[Stored], at: float = NOW) -> Progress:
 
 
 def lost_record() -> tuple[object, object]:
-    return written().missing(RECORDS, NOW), written().missing(RECORDS[1:], NOW)
+    return violations(written(), RECORDS, NOW), violations(written(), RECORDS[1:], NOW)
 
 
 def trim_beyond_its_offset() -> tuple[object, object]:
     ledger = written()
     ledger.trim({0: 2}, NOW)
-    return ledger.missing(RECORDS[2:], NOW), ledger.missing(RECORDS[3:], NOW)
+    return violations(ledger, RECORDS[2:], NOW), violations(ledger, RECORDS[3:], NOW)
 
 
 def failover_that_loses_an_old_record() -> tuple[object, object]:
     ledger = written()
     ledger.lose(RECORDS[:2], since=250)
-    return ledger.missing(RECORDS[:3], NOW), ledger.missing(RECORDS[:2], NOW)
+    return violations(ledger, RECORDS[:3], NOW), violations(ledger, RECORDS[:2], NOW)
 
 
 def log_in_reverse_order() -> tuple[object, object]:
-    return written().moved(RECORDS, NOW), written().moved(REVERSED, NOW)
+    return violations(written(), RECORDS, NOW), violations(written(), REVERSED, NOW)
 
 
 def retry_that_a_later_read_lacks() -> tuple[object, object]:
     ledger = written()
     ledger.acknowledge(RECORDS[3]._replace(offset=4), NOW)
-    return ledger.moved(RECORDS, NOW - 1), ledger.moved(RECORDS, NOW + 1)
+    return violations(ledger, RECORDS, NOW - 1), violations(ledger, RECORDS, NOW + 1)
 
 
 def acknowledgements_in_reverse_order() -> tuple[object, object]:
-    return written().reordered(RECORDS), written(REVERSED).reordered(REVERSED)
+    return violations(written(), RECORDS, NOW), violations(written(REVERSED), REVERSED, NOW)
 
 
 def duplicates_of_an_idempotent_producer() -> tuple[object, object]:
     retried = [record._replace(value=record.value.replace("java", "librdkafka")) for record in DOUBLED]
-    return written().duplicated(RECORDS) + written(retried[4:]).duplicated(retried), written().duplicated(DOUBLED)
+    allowed = violations(written(), RECORDS, NOW) + violations(written(retried[4:]), retried, NOW)
+    return allowed, violations(written(), DOUBLED, NOW)
+
+
+def record_without_an_offset() -> tuple[object, object]:
+    ledger = written([record._replace(offset=-1) for record in RECORDS])
+    return violations(ledger, REVERSED, NOW), violations(ledger, RECORDS[1:], NOW)
+
+
+def record_that_no_topic_of_its_name_has() -> tuple[object, object]:
+    ledger = written()
+    ledger.undelete(Period(250, NOW))
+    return violations(ledger, RECORDS[:3], NOW, {RECORDS[3].value}), violations(ledger, RECORDS[:3], NOW)
 
 
 def skipped_record() -> tuple[object, object]:
@@ -121,6 +134,8 @@ HISTORIES: list[Callable[[], tuple[object, object]]] = [
     retry_that_a_later_read_lacks,
     acknowledgements_in_reverse_order,
     duplicates_of_an_idempotent_producer,
+    record_without_an_offset,
+    record_that_no_topic_of_its_name_has,
     skipped_record,
     commit_that_falls,
     ignored_rewind,

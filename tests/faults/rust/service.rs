@@ -2,8 +2,6 @@
 //!
 //! `tests/faults/operating/service.py` describes the lines that it reads and prints.
 
-#![forbid(unsafe_code)]
-
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +18,7 @@ struct Member {
     stop: Notify,
 }
 
-fn main() -> Result<()> {
+pub fn run() -> Result<()> {
     let runtime = tokio::runtime::Runtime::new()?;
     let client = runtime.block_on(Client::builder().wait_for_broker(Duration::from_secs(90)).connect())?;
     let _entered = runtime.enter();
