@@ -3,14 +3,14 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use quire_checker::checks::transfers::{Anomaly, TransferReport};
+use quire_checker::checks::{CheckReport, Property};
 use quire_command::output::{self, Palette, thousands};
 use quire_command::time::format_elapsed;
 use serde::Serialize;
 
 use super::availability::percentile;
 use super::chaos::FaultOutcome;
-use super::checks::transfers::{Anomaly, TransferReport};
-use super::checks::{CheckReport, Property};
 use super::damage::RepairTotals;
 use super::slow_disk::Relief;
 
@@ -253,7 +253,9 @@ impl Report {
         let of_records = |property: Property| {
             (property.name(), self.verdict.count(property), self.verdict.examples(property))
         };
-        let Some(transfers) = &self.transfers else { return Property::ALL.map(of_records).into() };
+        let Some(transfers) = &self.transfers else {
+            return Property::OF_PLAIN_RECORDS.map(of_records).into();
+        };
         let of_transfers =
             |anomaly: Anomaly| (anomaly.name(), transfers.count(anomaly), transfers.examples(anomaly));
         Anomaly::ALL.map(of_transfers).into_iter().chain([of_records(Property::ReplicaDivergence)]).collect()
@@ -285,11 +287,12 @@ impl FaultJson<'_> {
 
 #[cfg(test)]
 mod tests {
+    use quire_checker::checks::check;
+    use quire_checker::checks::transfers::check_transfers;
+    use quire_checker::history::Operation;
+
     use super::*;
-    use crate::checks::check;
-    use crate::checks::transfers::check_transfers;
     use crate::damage::Repair;
-    use crate::history::Operation;
 
     fn test_report(lines: &str) -> Report {
         let history: Vec<Operation> = lines.lines().map(|line| line.parse().expect("a history")).collect();
