@@ -155,6 +155,10 @@ mod telemetry;
 mod time;
 mod transaction;
 
+// Cargo would report these two as unused. Cargo.toml says why the client depends on them.
+#[cfg(feature = "shared-test-build")]
+use {anyhow as _, itertools as _};
+
 /// Descriptions of principals, join tokens, and previews of changes to users and permissions.
 pub mod access {
     pub use crate::admin::principals::{
