@@ -32,10 +32,10 @@ fn check_order(state: &HistoryState, found: &mut Findings, offset_of: fn(&SentVa
     for (process, partition, _, offset, value) in sends {
         let before = highest.filter(|(of, at, ..)| (*of, *at) == (process, partition));
         match before {
-                Some((_, _, above, earlier)) if offset < above => found.add(|| {
-                    format!("{partition} producer {process}: {earlier} is at {above}, and {value}, sent later, at {offset}")
-                }),
-                _ => highest = Some((process, partition, offset, value)),
-            }
+            Some((_, _, above, earlier)) if offset < above => found.add(|| {
+                format!("{partition} producer {process}: {earlier} is at {above}, and {value}, sent later, at {offset}")
+            }),
+            _ => highest = Some((process, partition, offset, value)),
+        }
     }
 }
