@@ -5,6 +5,7 @@ mod clocks;
 mod cluster;
 mod controller;
 mod coordination;
+mod encodings;
 mod eviction;
 mod fixtures;
 mod groups;
