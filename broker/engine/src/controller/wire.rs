@@ -6,34 +6,23 @@ use std::sync::Arc;
 
 use prost::Message;
 use quire_protocol::advice::Sentence;
-use quire_protocol::rpc::controller as sent;
 use quire_protocol::rpc::controller::request::Body;
 use quire_protocol::rpc::controller::response::Body as SentResponse;
-use quire_protocol::rpc::metadata::EventNumbers;
+use quire_protocol::rpc::controller::{self as sent, BrokerEpoch};
+use quire_protocol::rpc::metadata as stored;
 use quire_protocol::topic_config::find_noted;
-use quire_protocol::{
-    BrokerId, CollectBTree, ErrorCode, LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicPartition, limits,
-};
+use quire_protocol::{BrokerId, ErrorCode, LeaderEpoch, Offset, TopicPartition, limits};
 
-use super::archive::HeadProposal;
 use super::group_configs::ChangeGroupConfig;
 use super::image::acls::AclChange;
-use super::image::archive::wire::{decode_cuts, decode_local_start, encode_catalog, encode_local_start};
-use super::image::events::Event;
-use super::image::logins::LoginRequest;
-use super::image::records::{
-    DecodeError, decode_acl_binding, decode_array, decode_creator, decode_id_or_zeros, decode_topic_id,
-};
+use super::image::archive::wire::{decode_local_start, encode_local_start};
+use super::image::codec::{Codec, Decoded, message_codec, oneof_codec, required_codec};
+use super::image::records::DecodeError;
 use super::image::snapshot::SnapshotError;
-use super::image::tokens::TokenIssuer;
-use super::image::{Acl, KafkaAddress, Partition, Topic};
-use super::mirrors::{MirrorReport, MirrorRequest};
+use super::image::{Partition, Topic};
 use super::partitions::throttles::ChangeThrottles;
-use super::topics::keys::KeysRequest;
-use super::topics::soft_deletion::DeletionRequest;
 use super::{
-    AlterTopic, ChangeInSync, CreateTopic, Level, Reassign, Record, Refusal, RegisterBroker, Request,
-    Response,
+    AlterTopic, ChangeInSync, CreateTopic, Reassign, Record, Refusal, RegisterBroker, Request, Response,
 };
 use crate::replication::Handover;
 
@@ -60,7 +49,7 @@ impl From<prost::DecodeError> for WireError {
 impl Request {
     /// Encodes the request.
     pub fn encode(&self) -> Vec<u8> {
-        sent::Request { body: Some(self.to_wire()) }.encode_to_vec()
+        sent::Request { body: self.to_proto() }.encode_to_vec()
     }
 
     /// Decodes a request.
@@ -69,466 +58,218 @@ impl Request {
     /// If the bytes are malformed.
     pub fn decode(bytes: &[u8]) -> Result<Request, WireError> {
         check_length(bytes)?;
-        let body = sent::Request::decode(bytes)?.body.ok_or(DecodeError::Unknown)?;
-        Ok(Request::from_wire(body)?)
-    }
-
-    fn to_wire(&self) -> Body {
-        match self.clone() {
-            Request::RegisterBroker(request) => Body::RegisterBroker(request.to_wire()),
-            Request::FenceBroker { broker, epoch } => Body::FenceBroker(wire_epoch(broker, epoch)),
-            Request::UnfenceBroker { broker, epoch } => Body::UnfenceBroker(wire_epoch(broker, epoch)),
-            Request::DrainBroker { broker, epoch } => Body::DrainBroker(wire_epoch(broker, epoch)),
-            Request::RelieveBroker { broker, epoch } => Body::RelieveBroker(wire_epoch(broker, epoch)),
-            Request::ReplaceUnreachable { broker, epoch } => {
-                Body::ReplaceUnreachable(wire_epoch(broker, epoch))
-            }
-            Request::KeepDrained { broker, is_kept } => {
-                Body::KeepDrained(sent::KeepDrained { broker_id: broker.0, is_kept })
-            }
-            Request::MarkEmptied(brokers) => {
-                Body::MarkEmptied(sent::BrokerIds { ids: brokers.iter().map(|id| id.0).collect() })
-            }
-            Request::StoreEvent(event) => Body::StoreEvent(event.into_stored()),
-            Request::DismissEvents(numbers) => {
-                Body::DismissEvents(EventNumbers { numbers: Vec::from_iter(numbers) })
-            }
-            Request::MarkSlow { broker, epoch, is_slow: true } => Body::MarkSlow(wire_epoch(broker, epoch)),
-            Request::MarkSlow { broker, epoch, is_slow: false } => Body::MarkQuick(wire_epoch(broker, epoch)),
-            Request::RemoveBroker { broker } => Body::RemoveBroker(broker.0),
-            Request::ChangeInSync(request) => Body::ChangeInSync(request.to_wire()),
-            Request::ReportSuspect { broker, epoch, partition, leader_epoch, found_in } => {
-                Body::ReportSuspect(sent::ReportSuspect {
-                    broker: Some(wire_epoch(broker, epoch)),
-                    partition: Some(partition_to_wire(partition)),
-                    leader_epoch: leader_epoch.map(|epoch| epoch.0),
-                    found_in_epoch: found_in.map(|epoch| epoch.0),
-                })
-            }
-            Request::AllocateProducerIds { broker, epoch } => {
-                Body::AllocateProducerIds(wire_epoch(broker, epoch))
-            }
-            Request::Reassign(request) => Body::Reassign(sent::Reassign {
-                partition: Some(partition_to_wire(request.partition)),
-                is_given_up: request.replicas.is_none(),
-                replicas: request.replicas.into_iter().flatten().map(|id| id.0).collect(),
-            }),
-            Request::ElectPreferred { partitions } => Body::ElectPreferred(sent::ElectPreferred {
-                partitions: partitions.into_iter().map(partition_to_wire).collect(),
-            }),
-            Request::ElectUnclean { partition } => Body::ElectUnclean(partition_to_wire(partition)),
-            Request::ElectReplica { partition, leader, leader_epoch } => {
-                Body::ElectReplica(sent::ElectReplica {
-                    partition: Some(partition_to_wire(partition)),
-                    leader: leader.0,
-                    leader_epoch: leader_epoch.0,
-                })
-            }
-            Request::CreateTopic(request) => Body::CreateTopic(request.into_wire()),
-            Request::CreateTopicOn { topic, replicas } => Body::CreateTopicOn(sent::CreateTopicOn {
-                topic: Some(topic.into_wire()),
-                replicas: replicas_to_wire(&replicas),
-            }),
-            Request::AddPartitionsOn { name, partitions, replicas } => {
-                Body::AddPartitionsOn(sent::AddPartitionsOn {
-                    name,
-                    partitions,
-                    replicas: replicas_to_wire(&replicas),
-                })
-            }
-            Request::ChangeThrottles(ChangeThrottles { broker, set, unset }) => {
-                Body::ChangeThrottles(sent::ChangeThrottles { broker_id: broker.map(|id| id.0), set, unset })
-            }
-            Request::ChangeTopicDefaults { set, unset } => {
-                Body::ChangeTopicDefaults(sent::ChangeTopicDefaults { set, unset })
-            }
-            Request::RaiseLevel { level } => Body::RaiseLevel(level.0),
-            Request::AlterTopic(request) => Body::AlterTopic(sent::AlterTopic {
-                name: request.name,
-                partitions: request.partitions,
-                set_config: request.set_config,
-                unset_config: request.unset_config,
-                inherited: request.inherited.into_iter().collect(),
-                is_archive_on_disk: request.is_archive_on_disk,
-            }),
-            Request::DeleteTopic { name } => Body::DeleteTopic(name),
-            Request::Deletion(request) => Body::Deletion(request.into_wire()),
-            Request::ConfirmTopicDeletion { id, broker } => {
-                Body::ConfirmTopicDeletion(sent::ConfirmTopicDeletion {
-                    topic_id: id.0.to_vec(),
-                    broker_id: broker.0,
-                })
-            }
-            Request::HoldTopic { id, broker, partitions, missing } => Body::HoldTopic(sent::HoldTopic {
-                topic_id: id.0.to_vec(),
-                broker_id: broker.0,
-                partitions,
-                missing: missing.into_iter().map(|index| index.0).collect(),
-            }),
-            Request::Keys(request) => Body::Keys(request.into_wire()),
-            Request::ChangeAcls(change) => Body::ChangeAcls(sent::ChangeAcls {
-                add: change.add.iter().map(Into::into).collect(),
-                remove: change.remove.iter().map(Into::into).collect(),
-                remove_roles: change.remove_roles.iter().map(Acl::to_stored).collect(),
-            }),
-            Request::PrepareRetries { group, origins, creator } => {
-                Body::PrepareRetries(sent::PrepareRetries { group, origins, creator })
-            }
-            Request::PrepareDeadLetters { group, origin } => {
-                Body::PrepareDeadLetters(sent::PrepareDeadLetters { group, origin })
-            }
-            Request::ChangeGroupConfig(ChangeGroupConfig {
-                group,
-                set,
-                unset,
-                principal,
-                host,
-                is_automatic,
-            }) => {
-                let host = host.map(|host| host.to_string()).unwrap_or_default();
-                Body::ChangeGroupConfig(sent::ChangeGroupConfig {
-                    group,
-                    set,
-                    unset,
-                    principal,
-                    host,
-                    is_automatic,
-                })
-            }
-            Request::ChangeQuotas(changes) => {
-                Body::ChangeQuotas(sent::ChangeQuotas { changes: changes.iter().map(Into::into).collect() })
-            }
-            Request::Mirror(request) => Body::Mirror(request.into_wire()),
-            Request::ReportMirrors(reports) => Body::ReportMirrors(sent::MirrorReports {
-                reports: reports.into_iter().map(MirrorReport::into_wire).collect(),
-            }),
-            Request::EnableArchive => Body::EnableArchive(true),
-            Request::CommitArchiveHeads(proposals) => Body::CommitArchiveHeads(sent::HeadProposals {
-                proposals: proposals.iter().map(HeadProposal::to_wire).collect(),
-            }),
-            Request::TrimArchive { partition, leader_epoch, to } => Body::TrimArchive(sent::TrimArchive {
-                partition: Some(partition_to_wire(partition)),
-                leader_epoch: leader_epoch.0,
-                to: to.0,
-            }),
-            Request::CatalogStored { index, cuts, cut_time } => {
-                Body::CatalogStored(encode_catalog(index, &cuts, cut_time))
-            }
-            Request::AnnounceLocalStart { partition, start } => {
-                Body::AnnounceLocalStart(encode_local_start(partition, start))
-            }
-            Request::ArchiveRemoved { topic } => Body::ArchiveRemoved(topic.0.to_vec()),
-            Request::Restore(records) => {
-                Body::Restore(sent::Restore { records: records.iter().map(Record::encode).collect() })
-            }
-            Request::AddAcl(acl) => Body::AddAcl(acl.to_stored()),
-            Request::RemoveAcl(acl) => Body::RemoveAcl(acl.to_stored()),
-            Request::IssueToken { hash, expires_at, issuer } => Body::IssueToken(sent::IssueToken {
-                secret_hash: hash.to_vec(),
-                expires_at: expires_at.0,
-                issuer: issuer.as_ref().map(TokenIssuer::to_stored),
-            }),
-            Request::WithdrawToken { hash } => Body::WithdrawToken(hash.to_vec()),
-            Request::RedeemToken { hash, redeemer } => Body::RedeemToken(sent::RedeemToken {
-                secret_hash: hash.to_vec(),
-                redeemer: redeemer.to_vec(),
-            }),
-            Request::SetAuthority { sealed } => Body::SetAuthority(sealed.to_vec()),
-            Request::Login(request) => Body::Login(request.to_wire()),
-            Request::RevokeCertificate { serial } => Body::RevokeCertificate(serial.to_vec()),
-        }
-    }
-
-    fn from_wire(body: Body) -> Result<Request, DecodeError> {
-        Ok(match body {
-            Body::RegisterBroker(sent) => Request::RegisterBroker(RegisterBroker::from_wire(sent)?),
-            Body::FenceBroker(sent) => {
-                Request::FenceBroker { broker: BrokerId(sent.broker_id), epoch: sent.broker_epoch }
-            }
-            Body::UnfenceBroker(sent) => {
-                Request::UnfenceBroker { broker: BrokerId(sent.broker_id), epoch: sent.broker_epoch }
-            }
-            Body::DrainBroker(sent) => {
-                Request::DrainBroker { broker: BrokerId(sent.broker_id), epoch: sent.broker_epoch }
-            }
-            Body::RelieveBroker(sent) => {
-                Request::RelieveBroker { broker: BrokerId(sent.broker_id), epoch: sent.broker_epoch }
-            }
-            Body::ReplaceUnreachable(sent) => {
-                Request::ReplaceUnreachable { broker: BrokerId(sent.broker_id), epoch: sent.broker_epoch }
-            }
-            Body::KeepDrained(sent) => {
-                Request::KeepDrained { broker: BrokerId(sent.broker_id), is_kept: sent.is_kept }
-            }
-            Body::MarkEmptied(sent) => Request::MarkEmptied(sent.ids.into_iter().map(BrokerId).collect_set()),
-            Body::StoreEvent(event) => Request::StoreEvent(Event::from_stored(event)),
-            Body::DismissEvents(sent) => Request::DismissEvents(sent.numbers.into_iter().collect_set()),
-            Body::MarkSlow(sent) => Request::MarkSlow {
-                broker: BrokerId(sent.broker_id),
-                epoch: sent.broker_epoch,
-                is_slow: true,
-            },
-            Body::MarkQuick(sent) => Request::MarkSlow {
-                broker: BrokerId(sent.broker_id),
-                epoch: sent.broker_epoch,
-                is_slow: false,
-            },
-            Body::Restore(sent) => {
-                Request::Restore(sent.records.iter().map(|it| Record::decode(it)).collect::<Result<_, _>>()?)
-            }
-            Body::RemoveBroker(broker) => Request::RemoveBroker { broker: BrokerId(broker) },
-            Body::ChangeInSync(sent) => Request::ChangeInSync(ChangeInSync::from_wire(sent)?),
-            Body::ReportSuspect(sent) => {
-                let broker = sent.broker.ok_or(DecodeError::Field("broker"))?;
-                Request::ReportSuspect {
-                    broker: BrokerId(broker.broker_id),
-                    epoch: broker.broker_epoch,
-                    partition: partition_from_wire(sent.partition)?,
-                    leader_epoch: sent.leader_epoch.map(LeaderEpoch),
-                    found_in: sent.found_in_epoch.map(LeaderEpoch),
-                }
-            }
-            Body::AllocateProducerIds(sent) => {
-                Request::AllocateProducerIds { broker: BrokerId(sent.broker_id), epoch: sent.broker_epoch }
-            }
-            Body::Reassign(sent) => Request::Reassign(Reassign {
-                partition: partition_from_wire(sent.partition)?,
-                replicas: (!sent.is_given_up).then(|| sent.replicas.into_iter().map(BrokerId).collect()),
-            }),
-            Body::ElectPreferred(sent) => Request::ElectPreferred {
-                partitions: sent
-                    .partitions
-                    .into_iter()
-                    .map(|id| partition_from_wire(Some(id)))
-                    .collect::<Result<_, _>>()?,
-            },
-            Body::ElectUnclean(sent) => Request::ElectUnclean { partition: partition_from_wire(Some(sent))? },
-            Body::ElectReplica(sent) => Request::ElectReplica {
-                partition: partition_from_wire(sent.partition)?,
-                leader: BrokerId(sent.leader),
-                leader_epoch: LeaderEpoch(sent.leader_epoch),
-            },
-            Body::CreateTopic(sent) => Request::CreateTopic(CreateTopic::from_wire(sent)),
-            Body::CreateTopicOn(sent) => Request::CreateTopicOn {
-                topic: CreateTopic::from_wire(sent.topic.ok_or(DecodeError::Field("topic"))?),
-                replicas: replicas_from_wire(sent.replicas),
-            },
-            Body::AddPartitionsOn(sent) => Request::AddPartitionsOn {
-                name: sent.name,
-                partitions: sent.partitions,
-                replicas: replicas_from_wire(sent.replicas),
-            },
-            Body::ChangeThrottles(sent::ChangeThrottles { broker_id, set, unset }) => {
-                Request::ChangeThrottles(ChangeThrottles { broker: broker_id.map(BrokerId), set, unset })
-            }
-            Body::ChangeTopicDefaults(sent) => {
-                Request::ChangeTopicDefaults { set: sent.set, unset: sent.unset }
-            }
-            Body::RaiseLevel(level) => Request::RaiseLevel { level: Level(level) },
-            Body::AlterTopic(sent) => Request::AlterTopic(AlterTopic {
-                name: sent.name,
-                partitions: sent.partitions,
-                set_config: sent.set_config,
-                unset_config: sent.unset_config,
-                inherited: sent.inherited.into_iter().collect_set(),
-                is_archive_on_disk: sent.is_archive_on_disk,
-            }),
-            Body::DeleteTopic(name) => Request::DeleteTopic { name },
-            Body::Deletion(sent) => Request::Deletion(DeletionRequest::from_wire(sent)?),
-            Body::ConfirmTopicDeletion(sent) => Request::ConfirmTopicDeletion {
-                id: decode_topic_id(&sent.topic_id)?,
-                broker: BrokerId(sent.broker_id),
-            },
-            Body::HoldTopic(sent) => Request::HoldTopic {
-                id: decode_topic_id(&sent.topic_id)?,
-                broker: BrokerId(sent.broker_id),
-                partitions: sent.partitions,
-                missing: sent.missing.into_iter().map(PartitionIndex).collect_set(),
-            },
-            Body::Keys(sent) => Request::Keys(KeysRequest::from_wire(sent)?),
-            Body::ChangeAcls(sent) => Request::ChangeAcls(AclChange {
-                add: sent.add.into_iter().map(decode_acl_binding).try_collect_set()?,
-                remove: sent.remove.into_iter().map(decode_acl_binding).try_collect_set()?,
-                remove_roles: sent
-                    .remove_roles
-                    .into_iter()
-                    .map(Some)
-                    .map(Acl::from_stored)
-                    .try_collect_set()?,
-            }),
-            Body::PrepareRetries(sent::PrepareRetries { group, origins, creator }) => {
-                Request::PrepareRetries { group, origins, creator }
-            }
-            Body::PrepareDeadLetters(sent::PrepareDeadLetters { group, origin }) => {
-                Request::PrepareDeadLetters { group, origin }
-            }
-            Body::ChangeGroupConfig(sent::ChangeGroupConfig {
-                group,
-                set,
-                unset,
-                principal,
-                host,
-                is_automatic,
-            }) => {
-                let host = host.parse().ok();
-                Request::ChangeGroupConfig(ChangeGroupConfig {
-                    group,
-                    set,
-                    unset,
-                    principal,
-                    host,
-                    is_automatic,
-                })
-            }
-            Body::ChangeQuotas(sent) => {
-                Request::ChangeQuotas(sent.changes.into_iter().map(Into::into).collect())
-            }
-            Body::Mirror(sent) => Request::Mirror(MirrorRequest::from_wire(sent)?),
-            Body::ReportMirrors(sent) => Request::ReportMirrors(
-                sent.reports.into_iter().map(MirrorReport::from_wire).collect::<Result<_, _>>()?,
-            ),
-            Body::EnableArchive(_) => Request::EnableArchive,
-            Body::CommitArchiveHeads(sent) => Request::CommitArchiveHeads(
-                sent.proposals.into_iter().map(HeadProposal::from_wire).collect::<Result<_, _>>()?,
-            ),
-            Body::TrimArchive(sent) => Request::TrimArchive {
-                partition: partition_from_wire(sent.partition)?,
-                leader_epoch: LeaderEpoch(sent.leader_epoch),
-                to: Offset(sent.to),
-            },
-            Body::CatalogStored(sent) => Request::CatalogStored {
-                index: sent.index,
-                cuts: decode_cuts(&sent.cuts)?,
-                cut_time: sent.cut_time.map(Timestamp),
-            },
-            Body::AnnounceLocalStart(sent) => {
-                let (partition, start) = decode_local_start(&sent)?;
-                Request::AnnounceLocalStart { partition, start }
-            }
-            Body::ArchiveRemoved(topic) => Request::ArchiveRemoved { topic: decode_topic_id(&topic)? },
-            Body::AddAcl(acl) => Request::AddAcl(Acl::from_stored(Some(acl))?),
-            Body::RemoveAcl(acl) => Request::RemoveAcl(Acl::from_stored(Some(acl))?),
-            Body::IssueToken(sent) => Request::IssueToken {
-                hash: decode_array(&sent.secret_hash, "secret hash")?,
-                expires_at: Timestamp(sent.expires_at),
-                issuer: sent.issuer.map(TokenIssuer::from_stored),
-            },
-            Body::WithdrawToken(hash) => Request::WithdrawToken { hash: decode_array(&hash, "secret hash")? },
-            Body::RedeemToken(sent) => Request::RedeemToken {
-                hash: decode_array(&sent.secret_hash, "secret hash")?,
-                redeemer: decode_array(&sent.redeemer, "redeemer")?,
-            },
-            Body::SetAuthority(sealed) => Request::SetAuthority { sealed: sealed.into() },
-            Body::Login(request) => Request::Login(LoginRequest::from_wire(request)?),
-            Body::RevokeCertificate(serial) => Request::RevokeCertificate { serial: serial.into() },
-        })
+        Ok(Request::from_proto(sent::Request::decode(bytes)?.body)?)
     }
 }
 
-impl RegisterBroker {
-    fn to_wire(&self) -> sent::RegisterBroker {
-        sent::RegisterBroker {
-            cluster_id: self.cluster_id.clone(),
-            broker_id: self.broker.0,
-            incarnation: self.incarnation.to_vec(),
-            directory: self.directory.to_vec(),
-            host: self.host.clone(),
-            port: self.port.into(),
-            peer_host: self.peer_host.clone(),
-            peer_port: self.peer_port.into(),
-            rack: self.rack.clone(),
-            node: self.node,
-            suspects: self.suspects.iter().copied().map(partition_to_wire).collect(),
-            is_alone: self.is_alone,
-            remembered_epoch: self.remembered_epoch,
-            replaces: self.replaces,
-            may_be_copy: self.may_be_copy,
-            kafka: KafkaAddress::all_to_stored(&self.kafka),
-            level: self.level.0,
+oneof_codec! {
+    Request <=> Body {
+        RegisterBroker(request) <=> RegisterBroker(request),
+        FenceBroker { broker, epoch } <=> FenceBroker(BrokerEpoch { broker_id: broker, broker_epoch: epoch }),
+        UnfenceBroker { broker, epoch } <=> UnfenceBroker(BrokerEpoch { broker_id: broker, broker_epoch: epoch }),
+        DrainBroker { broker, epoch } <=> DrainBroker(BrokerEpoch { broker_id: broker, broker_epoch: epoch }),
+        RelieveBroker { broker, epoch } <=> RelieveBroker(BrokerEpoch { broker_id: broker, broker_epoch: epoch }),
+        ReplaceUnreachable { broker, epoch }
+            <=> ReplaceUnreachable(BrokerEpoch { broker_id: broker, broker_epoch: epoch }),
+        AllocateProducerIds { broker, epoch }
+            <=> AllocateProducerIds(BrokerEpoch { broker_id: broker, broker_epoch: epoch }),
+        KeepDrained { broker, is_kept } <=> KeepDrained(sent::KeepDrained { broker_id: broker, is_kept }),
+        MarkEmptied(ids) <=> MarkEmptied(sent::BrokerIds { ids }),
+        RemoveBroker { broker } <=> RemoveBroker(broker),
+        StoreEvent(event) <=> StoreEvent(event),
+        DismissEvents(numbers) <=> DismissEvents(stored::EventNumbers { numbers }),
+        ChangeThrottles(change) <=> ChangeThrottles(change),
+        RaiseLevel { level } <=> RaiseLevel(level),
+
+        ChangeInSync(request) <=> ChangeInSync(request),
+        Reassign(request) <=> Reassign(request),
+        ElectPreferred { partitions } <=> ElectPreferred(sent::ElectPreferred { partitions }),
+        ElectUnclean { partition } <=> ElectUnclean(partition),
+        ElectReplica { partition, leader, leader_epoch }
+            <=> ElectReplica(sent::ElectReplica { partition, leader, leader_epoch }),
+
+        CreateTopic(request) <=> CreateTopic(request),
+        CreateTopicOn { topic, replicas } <=> CreateTopicOn(sent::CreateTopicOn { topic, replicas }),
+        AddPartitionsOn { name, partitions, replicas }
+            <=> AddPartitionsOn(sent::AddPartitionsOn { name, partitions, replicas }),
+        AlterTopic(request) <=> AlterTopic(request),
+        ChangeTopicDefaults { set, unset } <=> ChangeTopicDefaults(sent::ChangeTopicDefaults { set, unset }),
+        DeleteTopic { name } <=> DeleteTopic(name),
+        Deletion(body) <=> Deletion(sent::DeletionRequest { body }),
+        ConfirmTopicDeletion { id, broker }
+            <=> ConfirmTopicDeletion(sent::ConfirmTopicDeletion { topic_id: id, broker_id: broker }),
+        HoldTopic { id, broker, partitions, missing }
+            <=> HoldTopic(sent::HoldTopic { topic_id: id, broker_id: broker, partitions, missing }),
+        Keys(request) <=> Keys(request),
+        PrepareDeadLetters { group, origin } <=> PrepareDeadLetters(sent::PrepareDeadLetters { group, origin }),
+        PrepareRetries { group, origins, creator } <=> PrepareRetries(sent::PrepareRetries { group, origins, creator }),
+
+        Mirror(body) <=> Mirror(sent::MirrorRequest { body }),
+        ReportMirrors(reports) <=> ReportMirrors(sent::MirrorReports { reports }),
+        CommitArchiveHeads(proposals) <=> CommitArchiveHeads(sent::HeadProposals { proposals }),
+        TrimArchive { partition, leader_epoch, to } <=> TrimArchive(sent::TrimArchive { partition, leader_epoch, to }),
+        CatalogStored { index, cuts, cut_time } <=> CatalogStored(stored::CatalogStored { index, cuts, cut_time }),
+        ArchiveRemoved { topic } <=> ArchiveRemoved(topic),
+
+        AddAcl(acl) <=> AddAcl(acl),
+        RemoveAcl(acl) <=> RemoveAcl(acl),
+        ChangeAcls(change) <=> ChangeAcls(change),
+        ChangeQuotas(changes) <=> ChangeQuotas(sent::ChangeQuotas { changes }),
+        ChangeGroupConfig(change) <=> ChangeGroupConfig(change),
+        IssueToken { hash as "secret hash", expires_at, issuer }
+            <=> IssueToken(sent::IssueToken { secret_hash: hash, expires_at, issuer }),
+        WithdrawToken { hash as "secret hash" } <=> WithdrawToken(hash),
+        RedeemToken { hash as "secret hash", redeemer as "redeemer" }
+            <=> RedeemToken(sent::RedeemToken { secret_hash: hash, redeemer }),
+        SetAuthority { sealed } <=> SetAuthority(sealed),
+        Login(request) <=> Login(request),
+        RevokeCertificate { serial } <=> RevokeCertificate(serial),
+    }
+    encode {
+        Request::MarkSlow { broker, epoch, is_slow: true } => Body::MarkSlow((*broker, *epoch).to_proto()),
+        Request::MarkSlow { broker, epoch, is_slow: false } => Body::MarkQuick((*broker, *epoch).to_proto()),
+        Request::ReportSuspect { broker, epoch, partition, leader_epoch, found_in } => {
+            Body::ReportSuspect(sent::ReportSuspect {
+                broker: Some((*broker, *epoch).to_proto()),
+                partition: partition.to_proto(),
+                leader_epoch: leader_epoch.to_proto(),
+                found_in_epoch: found_in.to_proto(),
+            })
+        }
+        Request::EnableArchive => Body::EnableArchive(true),
+        Request::AnnounceLocalStart { partition, start } => {
+            Body::AnnounceLocalStart(encode_local_start(*partition, *start))
+        }
+        Request::Restore(records) => {
+            Body::Restore(sent::Restore { records: records.iter().map(Record::encode).collect() })
         }
     }
-
-    fn from_wire(sent: sent::RegisterBroker) -> Result<RegisterBroker, DecodeError> {
-        let port = |port, field| u16::try_from(port).map_err(|_| DecodeError::Field(field));
-        let suspects = sent.suspects.into_iter().map(|id| partition_from_wire(Some(id)));
-        Ok(RegisterBroker {
-            cluster_id: sent.cluster_id,
-            broker: BrokerId(sent.broker_id),
-            incarnation: decode_id_or_zeros(&sent.incarnation, "incarnation")?,
-            directory: decode_id_or_zeros(&sent.directory, "directory")?,
-            host: sent.host,
-            port: port(sent.port, "port")?,
-            peer_host: sent.peer_host,
-            peer_port: port(sent.peer_port, "peer port")?,
-            rack: sent.rack,
-            node: sent.node,
-            suspects: suspects.collect::<Result<_, _>>()?,
-            is_alone: sent.is_alone,
-            remembered_epoch: sent.remembered_epoch,
-            replaces: sent.replaces,
-            may_be_copy: sent.may_be_copy,
-            kafka: KafkaAddress::all_from_stored(sent.kafka)?,
-            level: Level(sent.level),
-        })
+    decode {
+        Body::MarkSlow(sent) => {
+            Request::MarkSlow { broker: BrokerId(sent.broker_id), epoch: sent.broker_epoch, is_slow: true }
+        }
+        Body::MarkQuick(sent) => {
+            Request::MarkSlow { broker: BrokerId(sent.broker_id), epoch: sent.broker_epoch, is_slow: false }
+        }
+        Body::ReportSuspect(sent) => {
+            let broker = sent.broker.ok_or(DecodeError::Field("broker"))?;
+            Request::ReportSuspect {
+                broker: BrokerId(broker.broker_id),
+                epoch: broker.broker_epoch,
+                partition: Codec::from_proto(sent.partition)?,
+                leader_epoch: sent.leader_epoch.map(LeaderEpoch),
+                found_in: sent.found_in_epoch.map(LeaderEpoch),
+            }
+        }
+        Body::EnableArchive(_) => Request::EnableArchive,
+        Body::AnnounceLocalStart(sent) => {
+            let (partition, start) = decode_local_start(sent)?;
+            Request::AnnounceLocalStart { partition, start }
+        }
+        Body::Restore(sent) => {
+            Request::Restore(sent.records.iter().map(|it| Record::decode(it)).collect::<Decoded<_>>()?)
+        }
     }
 }
 
-impl CreateTopic {
-    pub(super) fn into_wire(self) -> sent::CreateTopic {
-        let CreateTopic { name, partitions, replicas, config, validate_only, creator, is_automatic } = self;
-        let creator = creator.as_deref().unwrap_or_default().to_owned();
+message_codec! {
+    RegisterBroker {
+        cluster_id, broker, incarnation as "incarnation", directory as "directory", host, port as "port",
+        peer_host, peer_port as "peer port", rack, node, suspects, is_alone, remembered_epoch, replaces,
+        may_be_copy, kafka, level,
+    } <=> sent::RegisterBroker {
+        cluster_id, broker_id: broker, incarnation, directory, host, port,
+        peer_host, peer_port, rack, node, suspects, is_alone, remembered_epoch, replaces,
+        may_be_copy, kafka, level,
+    },
+    AlterTopic { name, partitions, set_config, unset_config, inherited, is_archive_on_disk }
+        <=> sent::AlterTopic { name, partitions, set_config, unset_config, inherited, is_archive_on_disk },
+    ChangeThrottles { broker, set, unset } <=> sent::ChangeThrottles { broker_id: broker, set, unset },
+    ChangeGroupConfig { group, set, unset, principal, host, is_automatic }
+        <=> sent::ChangeGroupConfig { group, set, unset, principal, host, is_automatic },
+    AclChange { add, remove, remove_roles } <=> sent::ChangeAcls { add, remove, remove_roles },
+    TopicPartition { topic, partition } <=> sent::PartitionId { topic_id: topic, partition },
+}
+
+required_codec!(TopicPartition, sent::PartitionId, "partition");
+required_codec!(CreateTopic, sent::CreateTopic, "topic");
+
+impl Codec<sent::CreateTopic> for CreateTopic {
+    fn to_proto(&self) -> sent::CreateTopic {
+        let CreateTopic { name, partitions, replicas, config, validate_only, creator, is_automatic } =
+            self.clone();
+        let creator = creator.to_proto();
         let (inert, config) = config.into_iter().partition(|(key, _)| find_noted(key).is_some());
         sent::CreateTopic { name, partitions, replicas, config, validate_only, inert, creator, is_automatic }
     }
 
-    pub(super) fn from_wire(sent: sent::CreateTopic) -> CreateTopic {
-        let sent::CreateTopic {
-            name,
-            partitions,
-            replicas,
-            mut config,
-            validate_only,
-            inert,
-            creator,
-            is_automatic,
-        } = sent;
-        config.extend(inert);
-        CreateTopic {
-            name,
-            partitions,
-            replicas,
-            config,
-            validate_only,
-            creator: decode_creator(creator),
-            is_automatic,
-        }
+    fn from_proto(mut sent: sent::CreateTopic) -> Decoded<CreateTopic> {
+        sent.config.extend(sent.inert);
+        let sent::CreateTopic { name, partitions, replicas, config, validate_only, is_automatic, .. } = sent;
+        let creator = Codec::from_proto(sent.creator)?;
+        Ok(CreateTopic { name, partitions, replicas, config, validate_only, creator, is_automatic })
     }
 }
 
-impl ChangeInSync {
-    fn to_wire(&self) -> sent::ChangeInSync {
+impl Codec<sent::ChangeInSync> for ChangeInSync {
+    fn to_proto(&self) -> sent::ChangeInSync {
         sent::ChangeInSync {
-            partition: Some(partition_to_wire(self.partition)),
+            partition: self.partition.to_proto(),
             leader: self.leader.0,
             leader_epoch: self.leader_epoch.0,
             partition_epoch: self.partition_epoch,
-            in_sync: self.in_sync.iter().map(|(broker, epoch)| wire_epoch(*broker, *epoch)).collect(),
+            in_sync: self.in_sync.to_proto(),
             successor: self.handover.map(|handover| handover.successor.0),
             log_end: self.handover.map_or(0, |handover| handover.log_end.0),
         }
     }
 
-    fn from_wire(sent: sent::ChangeInSync) -> Result<ChangeInSync, DecodeError> {
-        let member = |sent: sent::BrokerEpoch| (BrokerId(sent.broker_id), sent.broker_epoch);
+    fn from_proto(sent: sent::ChangeInSync) -> Decoded<ChangeInSync> {
         let handover = |id| Handover { successor: BrokerId(id), log_end: Offset(sent.log_end) };
         Ok(ChangeInSync {
             handover: sent.successor.map(handover),
-            partition: partition_from_wire(sent.partition)?,
+            partition: Codec::from_proto(sent.partition)?,
             leader: BrokerId(sent.leader),
             leader_epoch: LeaderEpoch(sent.leader_epoch),
             partition_epoch: sent.partition_epoch,
-            in_sync: sent.in_sync.into_iter().map(member).collect(),
+            in_sync: Codec::from_proto(sent.in_sync)?,
         })
+    }
+}
+
+impl Codec<sent::Reassign> for Reassign {
+    fn to_proto(&self) -> sent::Reassign {
+        sent::Reassign {
+            partition: self.partition.to_proto(),
+            is_given_up: self.replicas.is_none(),
+            replicas: self.replicas.as_ref().map_or_else(Vec::new, Codec::to_proto),
+        }
+    }
+
+    fn from_proto(sent: sent::Reassign) -> Decoded<Reassign> {
+        let replicas = if sent.is_given_up { None } else { Some(Codec::from_proto(sent.replicas)?) };
+        Ok(Reassign { partition: Codec::from_proto(sent.partition)?, replicas })
+    }
+}
+
+impl Codec<sent::Replicas> for Vec<BrokerId> {
+    fn to_proto(&self) -> sent::Replicas {
+        sent::Replicas { brokers: self.to_proto() }
+    }
+
+    fn from_proto(sent: sent::Replicas) -> Decoded<Self> {
+        Codec::from_proto(sent.brokers)
+    }
+}
+
+impl Codec<BrokerEpoch> for (BrokerId, u64) {
+    fn to_proto(&self) -> BrokerEpoch {
+        let (broker, epoch) = *self;
+        BrokerEpoch { broker_id: broker.0, broker_epoch: epoch }
+    }
+
+    fn from_proto(sent: BrokerEpoch) -> Decoded<Self> {
+        Ok((BrokerId(sent.broker_id), sent.broker_epoch))
     }
 }
 
@@ -541,7 +282,7 @@ impl Response {
             Response::Draining { leaderships } => SentResponse::Draining(*leaderships),
             Response::Partition { id, state } => SentResponse::Partition(sent::PartitionState {
                 topic_id: id.topic.0.to_vec(),
-                state: Some(state.to_stored()),
+                state: Some(state.to_proto()),
             }),
             Response::Elected { partitions } => SentResponse::Elected(*partitions),
             Response::ProducerIds { first, count } => {
@@ -557,7 +298,7 @@ impl Response {
                 }
                 SentResponse::Topic(topic)
             }
-            Response::TopicDeleted { id } => SentResponse::TopicDeleted(id.0.to_vec()),
+            Response::TopicDeleted { id } => SentResponse::TopicDeleted(id.to_proto()),
             Response::DeletionConfirmed => SentResponse::DeletionConfirmed(sent::Done {}),
             Response::TopicHeld => SentResponse::TopicHeld(sent::Done {}),
         };
@@ -576,15 +317,15 @@ impl Response {
             SentResponse::BrokerRegistered(epoch) => Response::BrokerRegistered { epoch },
             SentResponse::Draining(leaderships) => Response::Draining { leaderships },
             SentResponse::Partition(sent) => {
-                let state = Partition::from_stored(sent.state.ok_or(DecodeError::Field("partition"))?);
-                let id = TopicPartition { topic: decode_topic_id(&sent.topic_id)?, partition: state.index };
+                let state = Partition::from_proto(sent.state.ok_or(DecodeError::Field("partition"))?)?;
+                let id = TopicPartition { topic: Codec::from_proto(sent.topic_id)?, partition: state.index };
                 Response::Partition { id, state: Arc::new(state) }
             }
             SentResponse::Elected(partitions) => Response::Elected { partitions },
             SentResponse::ProducerIds(sent) => Response::ProducerIds { first: sent.first, count: sent.count },
             SentResponse::TokenRedeemed(broker) => Response::TokenRedeemed { broker: BrokerId(broker) },
             SentResponse::Topic(topic) => Response::Topic(Arc::new(Topic::from_stored(topic)?)),
-            SentResponse::TopicDeleted(id) => Response::TopicDeleted { id: decode_topic_id(&id)? },
+            SentResponse::TopicDeleted(id) => Response::TopicDeleted { id: Codec::from_proto(id)? },
             SentResponse::DeletionConfirmed(_) => Response::DeletionConfirmed,
             SentResponse::TopicHeld(_) => Response::TopicHeld,
         })
@@ -596,7 +337,7 @@ impl Refusal {
     pub fn encode(&self) -> Vec<u8> {
         let (sentence, advice) = Sentence::new(self).truncated(limits::ERROR_TEXT_BYTES_MAX).encode();
         let registered = match *self {
-            Refusal::OtherRegistration { broker, epoch } => Some(wire_epoch(broker, epoch)),
+            Refusal::OtherRegistration { broker, epoch } => Some((broker, epoch).to_proto()),
             _ => None,
         };
         sent::Refusal { code: self.code().number().into(), sentence, registered, advice }.encode_to_vec()
@@ -609,7 +350,7 @@ impl Refusal {
     pub fn decode(bytes: &[u8]) -> Result<Refusal, WireError> {
         check_length(bytes)?;
         let sent = sent::Refusal::decode(bytes)?;
-        if let Some(sent::BrokerEpoch { broker_id, broker_epoch: epoch }) = sent.registered {
+        if let Some(BrokerEpoch { broker_id, broker_epoch: epoch }) = sent.registered {
             return Ok(Refusal::OtherRegistration { broker: BrokerId(broker_id), epoch });
         }
         let code = u16::try_from(sent.code).ok().and_then(ErrorCode::from_number);
@@ -622,29 +363,4 @@ impl Refusal {
 
 fn check_length(bytes: &[u8]) -> Result<(), WireError> {
     if bytes.len() > limits::RPC_BYTES_MAX { Err(WireError::TooLong(bytes.len())) } else { Ok(()) }
-}
-
-fn replicas_to_wire(replicas: &[Vec<BrokerId>]) -> Vec<sent::Replicas> {
-    replicas
-        .iter()
-        .map(|brokers| sent::Replicas { brokers: brokers.iter().map(|id| id.0).collect() })
-        .collect()
-}
-
-fn replicas_from_wire(sent: Vec<sent::Replicas>) -> Vec<Vec<BrokerId>> {
-    sent.into_iter().map(|replicas| replicas.brokers.into_iter().map(BrokerId).collect()).collect()
-}
-
-fn wire_epoch(broker: BrokerId, epoch: u64) -> sent::BrokerEpoch {
-    sent::BrokerEpoch { broker_id: broker.0, broker_epoch: epoch }
-}
-
-fn partition_to_wire(id: TopicPartition) -> sent::PartitionId {
-    sent::PartitionId { topic_id: id.topic.0.to_vec(), partition: id.partition.0 }
-}
-
-fn partition_from_wire(sent: Option<sent::PartitionId>) -> Result<TopicPartition, DecodeError> {
-    let sent = sent.ok_or(DecodeError::Field("partition"))?;
-    let topic = decode_topic_id(&sent.topic_id)?;
-    Ok(TopicPartition { topic, partition: PartitionIndex(sent.partition) })
 }

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use quire_protocol::rpc::metadata as stored;
 use quire_protocol::{BrokerId, PartitionIndex, TRANSACTIONS_TOPIC, Timestamp, limits};
 
+use super::codec::{Codec, Decoded, message_codec};
 use super::{Image, Topic};
 
 /// The [`Event::check`] of an unclean election.
@@ -106,14 +107,9 @@ impl Event {
     pub fn repeats(&self, earlier: &Event) -> bool {
         self.check == earlier.check && self.broker == earlier.broker && self.summary == earlier.summary
     }
+}
 
-    pub(crate) fn into_stored(self) -> stored::Event {
-        let Event { number, check, broker, at, summary, detail, topic, group } = self;
-        stored::Event { number, check, broker_id: broker.0, at: at.0, summary, detail, topic, group }
-    }
-
-    pub(crate) fn from_stored(event: stored::Event) -> Event {
-        let stored::Event { number, check, broker_id, at, summary, detail, topic, group } = event;
-        Event { number, check, broker: BrokerId(broker_id), at: Timestamp(at), summary, detail, topic, group }
-    }
+message_codec! {
+    Event { number, check, broker, at, summary, detail, topic, group }
+        <=> stored::Event { number, check, broker_id: broker, at, summary, detail, topic, group },
 }

@@ -10,6 +10,7 @@ use quire_protocol::topic_config::KEY_PARTITIONER;
 use quire_protocol::{CollectBTree, PartitionIndex, Timestamp, is_internal_topic};
 
 use super::Topic;
+use super::codec::{Codec, Decoded};
 
 /// Where a topic's keys are. While a topic has these facts, its leaders check every new record. A mirror has only the earlier counts, and
 /// all its partitions are unscanned.
@@ -70,34 +71,36 @@ impl TopicKeys {
             ..TopicKeys::default()
         }
     }
+}
 
-    pub(super) fn to_stored(&self) -> stored::TopicKeys {
+impl Codec<stored::TopicKeys> for TopicKeys {
+    fn to_proto(&self) -> stored::TopicKeys {
         let bits = |hash: Option<KeyHash>| hash.map_or(0, |hash| KeyHashes::from(hash).bits());
         stored::TopicKeys {
             hashes: self.layout.hashes.bits(),
             has_keys: self.layout.has_keys,
             earlier_counts: self.layout.earlier_counts.to_vec(),
-            unscanned: self.unscanned.iter().map(|index| index.0).collect(),
+            unscanned: self.unscanned.to_proto(),
             named: bits(self.named),
-            decided_at: self.decided_at.map(|at| at.0),
+            decided_at: self.decided_at.to_proto(),
             broken: bits(self.broken),
             retiring: self.retiring.bits(),
         }
     }
 
-    pub(super) fn from_stored(keys: stored::TopicKeys) -> TopicKeys {
+    fn from_proto(keys: stored::TopicKeys) -> Decoded<TopicKeys> {
         let earlier_counts = keys.earlier_counts.into_iter().filter(|count| *count > 0).collect();
-        TopicKeys {
+        Ok(TopicKeys {
             layout: KeyLayout {
                 hashes: KeyHashes::from_bits(keys.hashes),
                 has_keys: keys.has_keys,
                 earlier_counts,
             },
-            unscanned: keys.unscanned.into_iter().map(PartitionIndex).collect_set(),
+            unscanned: Codec::from_proto(keys.unscanned)?,
             named: KeyHashes::from_bits(keys.named).only(),
             decided_at: keys.decided_at.map(Timestamp),
             broken: KeyHashes::from_bits(keys.broken).only(),
             retiring: KeyHashes::from_bits(keys.retiring),
-        }
+        })
     }
 }

@@ -5,18 +5,15 @@
 
 use std::sync::Arc;
 
+use quire_protocol::BrokerId;
 use quire_protocol::rpc::metadata as stored;
 use quire_protocol::rpc::metadata::metadata_record::Addition;
-use quire_protocol::{BrokerId, CollectBTree};
 
-use super::events::Event;
+use super::BrokerState;
+use super::codec::Codec;
 use super::features::Level;
-use super::keys::TopicKeys;
-use super::marks::BrokerMarks;
-use super::records::decode_topic_id;
 use super::records::{DecodeError, Record};
 use super::settings::TopicDefaults;
-use super::{BrokerState, KafkaAddress};
 
 impl Record {
     pub(crate) fn to_addition(&self) -> Option<Addition> {
@@ -25,7 +22,7 @@ impl Record {
                 Some(Addition::KafkaAdvertised(stored::KafkaAdvertised {
                     broker_id: broker.0,
                     broker_epoch: *epoch,
-                    addresses: KafkaAddress::all_to_stored(addresses),
+                    addresses: addresses.to_proto(),
                 }))
             }
             Record::LevelAnnounced { broker, epoch, level, .. } => {
@@ -40,17 +37,15 @@ impl Record {
                     defaults: defaults.0.clone(),
                 }))
             }
-            Record::EventStored { event, .. } => Some(Addition::EventStored(event.clone().into_stored())),
+            Record::EventStored { event, .. } => Some(Addition::EventStored(event.to_proto())),
             Record::EventsDismissed { numbers, .. } => {
-                Some(Addition::EventsDismissed(stored::EventNumbers {
-                    numbers: numbers.iter().copied().collect(),
-                }))
+                Some(Addition::EventsDismissed(stored::EventNumbers { numbers: numbers.to_proto() }))
             }
-            Record::BrokersMarked { marks, .. } => Some(Addition::BrokersMarked(marks.to_stored())),
+            Record::BrokersMarked { marks, .. } => Some(Addition::BrokersMarked(marks.to_proto())),
             Record::TopicKeysChanged { id, keys, .. } => {
                 Some(Addition::TopicKeysChanged(stored::TopicKeysChanged {
-                    topic_id: id.0.to_vec(),
-                    keys: Some(keys.to_stored()),
+                    topic_id: id.to_proto(),
+                    keys: Some(keys.to_proto()),
                 }))
             }
             _ => None,
@@ -63,7 +58,7 @@ impl Record {
                 cluster_id,
                 broker: BrokerId(record.broker_id),
                 epoch: record.broker_epoch,
-                addresses: KafkaAddress::all_from_stored(record.addresses)?,
+                addresses: Codec::from_proto(record.addresses)?,
             },
             Addition::LevelAnnounced(record) => Record::LevelAnnounced {
                 cluster_id,
@@ -72,18 +67,18 @@ impl Record {
                 level: Level(record.level),
             },
             Addition::EventStored(event) => {
-                Record::EventStored { cluster_id, event: Event::from_stored(event) }
+                Record::EventStored { cluster_id, event: Codec::from_proto(event)? }
             }
             Addition::EventsDismissed(record) => {
-                Record::EventsDismissed { cluster_id, numbers: record.numbers.into_iter().collect_set() }
+                Record::EventsDismissed { cluster_id, numbers: Codec::from_proto(record.numbers)? }
             }
             Addition::BrokersMarked(marks) => {
-                Record::BrokersMarked { cluster_id, marks: BrokerMarks::from_stored(marks) }
+                Record::BrokersMarked { cluster_id, marks: Codec::from_proto(marks)? }
             }
             Addition::TopicKeysChanged(record) => Record::TopicKeysChanged {
                 cluster_id,
-                id: decode_topic_id(&record.topic_id)?,
-                keys: Arc::new(TopicKeys::from_stored(record.keys.unwrap_or_default())),
+                id: Codec::from_proto(record.topic_id)?,
+                keys: Codec::from_proto(record.keys.unwrap_or_default())?,
             },
             Addition::TopicDefaultsChanged(record) => {
                 Record::TopicDefaultsChanged { cluster_id, defaults: TopicDefaults(record.defaults) }

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use quire_protocol::BrokerId;
 use quire_protocol::rpc::metadata as stored;
-use quire_protocol::{BrokerId, CollectBTree};
 
 use super::Image;
+use super::codec::{Codec, Decoded, message_codec};
 
 /// The marked brokers.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -41,14 +42,8 @@ impl BrokerMarks {
         self.drained.remove(&broker);
         self.emptied.remove(&broker);
     }
+}
 
-    pub(crate) fn to_stored(&self) -> stored::BrokerMarks {
-        let ids = |brokers: &BTreeSet<BrokerId>| brokers.iter().map(|id| id.0).collect();
-        stored::BrokerMarks { drained: ids(&self.drained), emptied: ids(&self.emptied) }
-    }
-
-    pub(crate) fn from_stored(marks: stored::BrokerMarks) -> BrokerMarks {
-        let ids = |brokers: Vec<u32>| brokers.into_iter().map(BrokerId).collect_set();
-        BrokerMarks { drained: ids(marks.drained), emptied: ids(marks.emptied) }
-    }
+message_codec! {
+    BrokerMarks { drained, emptied } <=> stored::BrokerMarks { drained, emptied },
 }

@@ -5,6 +5,7 @@
 pub mod acls;
 pub(super) mod apply;
 pub mod archive;
+pub(super) mod codec;
 pub mod dead_letters;
 pub mod doubtful_epochs;
 pub mod events;

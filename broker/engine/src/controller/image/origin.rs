@@ -7,9 +7,10 @@ use std::sync::Arc;
 use quire_protocol::rpc::metadata::{self as stored, TopicOrigin};
 use quire_protocol::{LeaderEpoch, PartitionIndex, Timestamp, TopicId, limits};
 
+use super::codec::{Codec, Decoded, message_codec};
 use super::features::Level;
 use super::mirrors::MirrorState;
-use super::records::{DecodeError, decode_topic_id};
+use super::records::DecodeError;
 use super::{Image, Topic};
 use crate::shared_map::SharedMap;
 
@@ -153,7 +154,7 @@ impl FormerNames {
             name: name.to_string(),
             number: former.number,
             leader_epoch: former.leader_epoch.0,
-            mirror: former.mirror.as_ref().map(FormerMirror::to_stored),
+            mirror: former.mirror.to_proto(),
         });
         names.collect()
     }
@@ -164,7 +165,7 @@ impl FormerNames {
             if number == u64::MAX {
                 return Err(DecodeError::Field("number of a former name"));
             }
-            let mirror = mirror.map(FormerMirror::from_stored).transpose()?;
+            let mirror = Codec::from_proto(mirror)?;
             names.insert(name.into(), FormerName { leader_epoch: LeaderEpoch(leader_epoch), mirror, number });
         }
         Ok(names)
@@ -182,31 +183,16 @@ impl FormerMirror {
             was_promoted: mirror.state == MirrorState::Writable,
         })
     }
-
-    fn to_stored(&self) -> stored::FormerMirror {
-        stored::FormerMirror {
-            public_id: self.id.0.to_vec(),
-            cluster_id: self.cluster_id.to_string(),
-            source_topic_id: self.source_id.0.to_vec(),
-            started_at: self.started_at.0,
-            was_promoted: self.was_promoted,
-        }
-    }
-
-    fn from_stored(stored: stored::FormerMirror) -> Result<FormerMirror, DecodeError> {
-        Ok(FormerMirror {
-            id: decode_topic_id(&stored.public_id)?,
-            cluster_id: stored.cluster_id.into(),
-            source_id: decode_topic_id(&stored.source_topic_id)?,
-            started_at: Timestamp(stored.started_at),
-            was_promoted: stored.was_promoted,
-        })
-    }
 }
 
-impl Origin {
-    pub(super) fn to_stored(origin: Option<Origin>) -> i32 {
-        let stored = match origin {
+message_codec! {
+    FormerMirror { id, cluster_id, source_id, started_at, was_promoted }
+        <=> stored::FormerMirror { public_id: id, cluster_id, source_topic_id: source_id, started_at, was_promoted },
+}
+
+impl Codec<i32> for Option<Origin> {
+    fn to_proto(&self) -> i32 {
+        let stored = match self {
             None => TopicOrigin::Unknown,
             Some(Origin::New) => TopicOrigin::New,
             Some(Origin::Successor) => TopicOrigin::Successor,
@@ -218,14 +204,14 @@ impl Origin {
     }
 
     /// An origin that a later release adds counts as unknown.
-    pub(super) fn from_stored(stored: i32) -> Option<Origin> {
-        match TopicOrigin::try_from(stored).ok()? {
+    fn from_proto(stored: i32) -> Decoded<Option<Origin>> {
+        Ok(match TopicOrigin::try_from(stored).unwrap_or(TopicOrigin::Unknown) {
             TopicOrigin::Unknown => None,
             TopicOrigin::New => Some(Origin::New),
             TopicOrigin::Successor => Some(Origin::Successor),
             TopicOrigin::Undeleted => Some(Origin::Undeleted),
             TopicOrigin::Restored => Some(Origin::Restored),
             TopicOrigin::Returned => Some(Origin::Returned),
-        }
+        })
     }
 }

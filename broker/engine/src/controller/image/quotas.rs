@@ -2,8 +2,7 @@
 
 use std::sync::Arc;
 
-use quire_protocol::quota::{self, QuotaEntity, QuotaKind, QuotaName, QuotaValues};
-use quire_protocol::rpc::metadata as stored;
+use quire_protocol::quota::{QuotaEntity, QuotaKind, QuotaName, QuotaValues};
 
 use super::acls::Acl;
 use crate::shared_map::SharedMap;
@@ -81,12 +80,4 @@ impl Quotas {
             self.entries.insert(entity, Arc::new(values));
         }
     }
-}
-
-pub(crate) fn to_stored(entity: &QuotaEntity, values: &QuotaValues) -> stored::QuotaEntry {
-    stored::QuotaEntry { entity: Some(entity.into()), values: quota::encode_values(values) }
-}
-
-pub(crate) fn from_stored(stored: stored::QuotaEntry) -> (QuotaEntity, QuotaValues) {
-    (stored.entity.unwrap_or_default().into(), quota::decode_values(stored.values))
 }

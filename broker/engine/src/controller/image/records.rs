@@ -10,9 +10,10 @@ use quire_protocol::acl::AclBinding;
 use quire_protocol::quota::{QuotaEntity, QuotaValues};
 use quire_protocol::rpc::metadata as stored;
 use quire_protocol::rpc::metadata::metadata_record::Body;
-use quire_protocol::{BrokerId, CollectBTree, LeaderEpoch, PartitionIndex, Timestamp, TopicId};
+use quire_protocol::{BrokerId, LeaderEpoch, PartitionIndex, Timestamp, TopicId};
 
 use super::archive::ArchiveChange;
+use super::codec::{Codec, Decoded, message_codec, oneof_codec, required_codec};
 use super::doubtful_epochs::DoubtfulEpochs;
 use super::events::Event;
 use super::features::Level;
@@ -27,7 +28,6 @@ use super::throttles::Rates;
 use super::tokens::TokenIssuer;
 use super::undeletion::Undeletion;
 use super::{Acl, Broker, BrokerState, KafkaAddress, Partition, Role};
-use super::{quotas, throttles};
 
 /// One committed change of the cluster's metadata.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -279,7 +279,7 @@ pub enum DecodeError {
 impl Record {
     /// Encodes the record for the metadata log.
     pub fn encode(&self) -> Vec<u8> {
-        stored::MetadataRecord { body: Some(self.to_stored()), addition: self.to_addition() }.encode_to_vec()
+        stored::MetadataRecord { body: self.to_proto(), addition: self.to_addition() }.encode_to_vec()
     }
 
     /// Reads a stored record.
@@ -288,7 +288,7 @@ impl Record {
     /// If the bytes are no record, or one of a newer version.
     pub fn decode(bytes: &[u8]) -> Result<Record, DecodeError> {
         let stored::MetadataRecord { body, addition } = stored::MetadataRecord::decode(bytes)?;
-        match (Record::from_stored(body.ok_or(DecodeError::Unknown)?)?, addition) {
+        match (Record::from_proto(body)?, addition) {
             (record, None) => Ok(record),
             (Record::ClusterCreated { cluster_id }, Some(addition)) => {
                 Record::from_addition(cluster_id, addition)
@@ -296,261 +296,109 @@ impl Record {
             (_, Some(_)) => Err(DecodeError::Field("addition")),
         }
     }
+}
 
-    fn to_stored(&self) -> Body {
-        match self.clone() {
-            Record::ClusterCreated { cluster_id }
-            | Record::KafkaAdvertised { cluster_id, .. }
-            | Record::LevelAnnounced { cluster_id, .. }
-            | Record::EventStored { cluster_id, .. }
-            | Record::EventsDismissed { cluster_id, .. }
-            | Record::BrokersMarked { cluster_id, .. }
-            | Record::TopicKeysChanged { cluster_id, .. }
-            | Record::TopicDefaultsChanged { cluster_id, .. } => {
-                Body::ClusterCreated(stored::ClusterCreated { cluster_id: cluster_id.to_string() })
-            }
-            Record::LevelRaised { level } => Body::LevelRaised(level.0),
-            Record::ThrottlesChanged { broker, rates } => {
-                Body::ThrottlesChanged(throttles::to_stored(broker, rates))
-            }
-            Record::BrokerRegistered(broker) => Body::BrokerRegistered(broker.to_stored()),
-            Record::BrokerStateChanged { broker, epoch, state, is_slow } => {
-                Body::BrokerStateChanged(stored::BrokerStateChanged {
-                    broker_id: broker.0,
-                    broker_epoch: epoch,
-                    state: state.to_stored().into(),
-                    is_relieved: state == BrokerState::Relieved,
-                    is_slow,
-                })
-            }
-            Record::BrokerRemoved { broker } => {
-                Body::BrokerRemoved(stored::BrokerRemoved { broker_id: broker.0 })
-            }
-            Record::TopicCreated {
-                id,
-                name,
-                replicas,
-                partitions,
-                config,
-                notes,
-                created_at,
-                creator,
-                origin,
-            } => Body::TopicCreated(stored::TopicCreated {
-                topic_id: id.0.to_vec(),
-                name: name.to_string(),
-                replicas,
-                partitions: partitions.iter().map(Partition::to_stored).collect(),
-                config,
-                notes: notes.to_stored(),
-                created_at: created_at.0,
-                creator: creator.as_deref().unwrap_or_default().to_owned(),
-                origin: Origin::to_stored(origin),
+oneof_codec! {
+    Record <=> Body {
+        BrokerRegistered(broker) <=> BrokerRegistered(broker),
+        BrokerRemoved { broker } <=> BrokerRemoved(stored::BrokerRemoved { broker_id: broker }),
+        LevelRaised { level } <=> LevelRaised(level),
+        ThrottlesChanged { broker, rates } <=> ThrottlesChanged(stored::Throttles { broker_id: broker, rates }),
+        ProducerIdsAllocated { broker, next }
+            <=> ProducerIdsAllocated(stored::ProducerIdsAllocated { broker_id: broker, next }),
+
+        TopicCreated { id, name, replicas, partitions, config, notes, created_at, creator, origin }
+            <=> TopicCreated(stored::TopicCreated {
+                topic_id: id, name, replicas, partitions, config, notes, created_at, creator, origin,
             }),
-            Record::TopicPartitionsAdded { id, partitions } => {
-                let partitions = partitions.iter().map(Partition::to_stored).collect();
-                Body::TopicPartitionsAdded(stored::TopicPartitionsAdded {
-                    topic_id: id.0.to_vec(),
-                    partitions,
-                })
-            }
-            Record::PartitionsChanged { id, partitions } => {
-                let partitions = partitions.iter().map(Partition::to_stored).collect();
-                Body::PartitionsChanged(stored::PartitionsChanged { topic_id: id.0.to_vec(), partitions })
-            }
-            Record::TopicConfigChanged { id, config, notes } => {
-                Body::TopicConfigChanged(stored::TopicConfigChanged {
-                    topic_id: id.0.to_vec(),
-                    config,
-                    notes: notes.to_stored(),
-                })
-            }
-            Record::TopicSoftDeleted { id, deletion } => Body::TopicSoftDeleted(stored::TopicSoftDeleted {
-                topic_id: id.0.to_vec(),
-                deletion: Some(deletion.to_stored()),
-            }),
-            Record::TopicUndeleted { id, name, undeletion } => Body::TopicUndeleted(stored::TopicUndeleted {
-                topic_id: id.0.to_vec(),
-                name: name.to_string(),
-                undeletion: undeletion.as_deref().map(Undeletion::to_stored),
-            }),
-            Record::TopicRenamed { id, name, public_id } => Body::TopicRenamed(stored::TopicRenamed {
-                topic_id: id.0.to_vec(),
-                name: name.to_string(),
-                public_id: public_id.0.to_vec(),
-            }),
-            Record::TopicDeleted { id, deleted_at } => {
-                Body::TopicDeleted(stored::TopicDeleted { topic_id: id.0.to_vec(), deleted_at: deleted_at.0 })
-            }
-            Record::TopicDeletionConfirmed { id, broker } => {
-                Body::TopicDeletionConfirmed(stored::TopicDeletionConfirmed {
-                    topic_id: id.0.to_vec(),
-                    broker_id: broker.0,
-                })
-            }
-            Record::TopicHeld { id, broker, partitions, missing } => Body::TopicHeld(stored::TopicHeld {
-                topic_id: id.0.to_vec(),
+        TopicPartitionsAdded { id, partitions }
+            <=> TopicPartitionsAdded(stored::TopicPartitionsAdded { topic_id: id, partitions }),
+        PartitionsChanged { id, partitions }
+            <=> PartitionsChanged(stored::PartitionsChanged { topic_id: id, partitions }),
+        TopicConfigChanged { id, config, notes }
+            <=> TopicConfigChanged(stored::TopicConfigChanged { topic_id: id, config, notes }),
+        TopicSoftDeleted { id, deletion } <=> TopicSoftDeleted(stored::TopicSoftDeleted { topic_id: id, deletion }),
+        TopicUndeleted { id, name, undeletion }
+            <=> TopicUndeleted(stored::TopicUndeleted { topic_id: id, name, undeletion }),
+        TopicRenamed { id, name, public_id } <=> TopicRenamed(stored::TopicRenamed { topic_id: id, name, public_id }),
+        TopicDeleted { id, deleted_at } <=> TopicDeleted(stored::TopicDeleted { topic_id: id, deleted_at }),
+        TopicDeletionConfirmed { id, broker }
+            <=> TopicDeletionConfirmed(stored::TopicDeletionConfirmed { topic_id: id, broker_id: broker }),
+        TopicHeld { id, broker, partitions, missing }
+            <=> TopicHeld(stored::TopicHeld { topic_id: id, broker_id: broker, partitions, missing }),
+
+        MirrorChanged { id, change } <=> MirrorChanged(stored::MirrorChanged { topic_id: id, change }),
+        SelectionsChanged(selections) <=> SelectionsChanged(stored::MirrorSelections { selections }),
+        CopiesNoted(note) <=> CopiesNoted(note),
+        Archive(change) <=> ArchiveChanged(change),
+
+        AclAdded(acl) <=> AclAdded(stored::AclAdded { acl }),
+        AclRemoved(acl) <=> AclRemoved(stored::AclRemoved { acl }),
+        AclBindingAdded(binding) <=> AclBindingAdded(binding),
+        AclBindingRemoved(binding) <=> AclBindingRemoved(binding),
+        QuotasChanged { entity, values } <=> QuotasChanged(stored::QuotaEntry { entity, values }),
+        GroupConfigChanged { group, overrides } <=> GroupConfigChanged(stored::GroupConfig { group, overrides }),
+        TokenIssued { hash as "secret hash", expires_at, issuer }
+            <=> TokenIssued(stored::TokenIssued { secret_hash: hash, expires_at, issuer }),
+        TokenRedeemed { hash as "secret hash", redeemer as "redeemer", broker }
+            <=> TokenRedeemed(stored::TokenRedeemed { secret_hash: hash, redeemer, broker_id: broker }),
+        TokenRemoved { hash as "secret hash" } <=> TokenRemoved(stored::TokenRemoved { secret_hash: hash }),
+        AuthoritySet { sealed } <=> AuthoritySet(stored::AuthoritySet { sealed }),
+        Login(body) <=> Login(stored::LoginRecord { body }),
+        CertificateRevoked { serial } <=> CertificateRevoked(stored::CertificateRevoked { serial }),
+    }
+    encode {
+        // `legacy` stores the other fields of these records in an addition.
+        Record::ClusterCreated { cluster_id }
+        | Record::KafkaAdvertised { cluster_id, .. }
+        | Record::LevelAnnounced { cluster_id, .. }
+        | Record::EventStored { cluster_id, .. }
+        | Record::EventsDismissed { cluster_id, .. }
+        | Record::BrokersMarked { cluster_id, .. }
+        | Record::TopicKeysChanged { cluster_id, .. }
+        | Record::TopicDefaultsChanged { cluster_id, .. } => {
+            Body::ClusterCreated(stored::ClusterCreated { cluster_id: cluster_id.to_string() })
+        }
+        Record::BrokerStateChanged { broker, epoch, state, is_slow } => {
+            Body::BrokerStateChanged(stored::BrokerStateChanged {
                 broker_id: broker.0,
-                partitions,
-                missing: missing.into_iter().map(|index| index.0).collect(),
-            }),
-            Record::ProducerIdsAllocated { broker, next } => {
-                Body::ProducerIdsAllocated(stored::ProducerIdsAllocated { broker_id: broker.0, next })
-            }
-            Record::MirrorChanged { id, change } => Body::MirrorChanged(change.into_stored(id)),
-            Record::SelectionsChanged(all) => Body::SelectionsChanged(stored::MirrorSelections {
-                selections: all.iter().map(Selection::to_stored).collect(),
-            }),
-            Record::CopiesNoted(note) => Body::CopiesNoted(note.into_stored()),
-            Record::Archive(change) => Body::ArchiveChanged(change.to_stored()),
-            Record::AclBindingAdded(binding) => Body::AclBindingAdded((&binding).into()),
-            Record::AclBindingRemoved(binding) => Body::AclBindingRemoved((&binding).into()),
-            Record::GroupConfigChanged { group, overrides } => {
-                Body::GroupConfigChanged(stored::GroupConfig { group, overrides })
-            }
-            Record::QuotasChanged { entity, values } => {
-                Body::QuotasChanged(quotas::to_stored(&entity, &values))
-            }
-            Record::AclAdded(acl) => Body::AclAdded(stored::AclAdded { acl: Some(acl.to_stored()) }),
-            Record::AclRemoved(acl) => Body::AclRemoved(stored::AclRemoved { acl: Some(acl.to_stored()) }),
-            Record::TokenIssued { hash, expires_at, issuer } => Body::TokenIssued(stored::TokenIssued {
-                issuer: issuer.as_ref().map(TokenIssuer::to_stored),
-                secret_hash: hash.to_vec(),
-                expires_at: expires_at.0,
-            }),
-            Record::TokenRedeemed { hash, redeemer, broker } => Body::TokenRedeemed(stored::TokenRedeemed {
-                secret_hash: hash.to_vec(),
-                redeemer: redeemer.to_vec(),
-                broker_id: broker.0,
-            }),
-            Record::TokenRemoved { hash } => {
-                Body::TokenRemoved(stored::TokenRemoved { secret_hash: hash.to_vec() })
-            }
-            Record::AuthoritySet { sealed } => {
-                Body::AuthoritySet(stored::AuthoritySet { sealed: sealed.to_vec() })
-            }
-            Record::Login(record) => Body::Login(record.to_stored()),
-            Record::CertificateRevoked { serial } => {
-                Body::CertificateRevoked(stored::CertificateRevoked { serial: serial.to_vec() })
-            }
+                broker_epoch: *epoch,
+                state: state.to_stored().into(),
+                is_relieved: *state == BrokerState::Relieved,
+                is_slow: *is_slow,
+            })
         }
     }
-
-    fn from_stored(body: Body) -> Result<Record, DecodeError> {
-        Ok(match body {
-            Body::ClusterCreated(record) => Record::ClusterCreated { cluster_id: record.cluster_id.into() },
-            Body::LevelRaised(level) if Level(level) > Level::CURRENT => {
-                return Err(DecodeError::Level(Level(level)));
-            }
-            Body::LevelRaised(level) => Record::LevelRaised { level: Level(level) },
-            Body::ThrottlesChanged(record) => {
-                Record::ThrottlesChanged { broker: record.broker_id.map(BrokerId), rates: record.rates }
-            }
-            Body::BrokerRegistered(record) => Record::BrokerRegistered(Broker::from_stored(record)?),
-            Body::BrokerStateChanged(record) => Record::BrokerStateChanged {
-                broker: BrokerId(record.broker_id),
-                epoch: record.broker_epoch,
-                state: BrokerState::from_stored(record.state, record.is_relieved)?,
-                is_slow: record.is_slow,
-            },
-            Body::BrokerRemoved(record) => Record::BrokerRemoved { broker: BrokerId(record.broker_id) },
-            Body::TopicCreated(record) => Record::TopicCreated {
-                id: decode_topic_id(&record.topic_id)?,
-                name: record.name.into(),
-                replicas: record.replicas,
-                partitions: record.partitions.into_iter().map(Partition::from_stored).collect(),
-                config: record.config,
-                notes: ConfigNotes::from_stored(record.notes),
-                created_at: Timestamp(record.created_at),
-                creator: decode_creator(record.creator),
-                origin: Origin::from_stored(record.origin),
-            },
-            Body::TopicPartitionsAdded(record) => Record::TopicPartitionsAdded {
-                id: decode_topic_id(&record.topic_id)?,
-                partitions: record.partitions.into_iter().map(Partition::from_stored).collect(),
-            },
-            Body::PartitionsChanged(record) => Record::PartitionsChanged {
-                id: decode_topic_id(&record.topic_id)?,
-                partitions: record.partitions.into_iter().map(Partition::from_stored).collect(),
-            },
-            Body::TopicConfigChanged(record) => Record::TopicConfigChanged {
-                id: decode_topic_id(&record.topic_id)?,
-                config: record.config,
-                notes: ConfigNotes::from_stored(record.notes),
-            },
-            Body::TopicSoftDeleted(record) => Record::TopicSoftDeleted {
-                id: decode_topic_id(&record.topic_id)?,
-                deletion: SoftDeletion::from_stored(record.deletion.ok_or(DecodeError::Field("deletion"))?),
-            },
-            Body::TopicUndeleted(record) => Record::TopicUndeleted {
-                id: decode_topic_id(&record.topic_id)?,
-                name: record.name.into(),
-                undeletion: record.undeletion.map(Undeletion::from_stored).transpose()?.map(Arc::new),
-            },
-            Body::TopicRenamed(record) => Record::TopicRenamed {
-                id: decode_topic_id(&record.topic_id)?,
-                name: record.name.into(),
-                public_id: decode_topic_id(&record.public_id)?,
-            },
-            Body::TopicDeleted(record) => Record::TopicDeleted {
-                id: decode_topic_id(&record.topic_id)?,
-                deleted_at: Timestamp(record.deleted_at),
-            },
-            Body::TopicDeletionConfirmed(record) => Record::TopicDeletionConfirmed {
-                id: decode_topic_id(&record.topic_id)?,
-                broker: BrokerId(record.broker_id),
-            },
-            Body::TopicHeld(record) => Record::TopicHeld {
-                id: decode_topic_id(&record.topic_id)?,
-                broker: BrokerId(record.broker_id),
-                partitions: record.partitions,
-                missing: record.missing.into_iter().map(PartitionIndex).collect_set(),
-            },
-            Body::ProducerIdsAllocated(record) => {
-                Record::ProducerIdsAllocated { broker: BrokerId(record.broker_id), next: record.next }
-            }
-            Body::MirrorChanged(record) => Record::MirrorChanged {
-                id: decode_topic_id(&record.topic_id)?,
-                change: MirrorChange::from_stored(record.change)?,
-            },
-            Body::SelectionsChanged(all) => {
-                Record::SelectionsChanged(all.selections.into_iter().map(Selection::from_stored).collect())
-            }
-            Body::CopiesNoted(note) => Record::CopiesNoted(CopyNote::from_stored(note)?),
-            Body::ArchiveChanged(change) => Record::Archive(ArchiveChange::from_stored(change)?),
-            Body::AclBindingAdded(binding) => Record::AclBindingAdded(decode_acl_binding(binding)?),
-            Body::AclBindingRemoved(binding) => Record::AclBindingRemoved(decode_acl_binding(binding)?),
-            Body::GroupConfigChanged(stored::GroupConfig { group, overrides }) => {
-                Record::GroupConfigChanged { group, overrides }
-            }
-            Body::QuotasChanged(record) => {
-                let (entity, values) = quotas::from_stored(record);
-                Record::QuotasChanged { entity, values }
-            }
-            Body::AclAdded(record) => Record::AclAdded(Acl::from_stored(record.acl)?),
-            Body::AclRemoved(record) => Record::AclRemoved(Acl::from_stored(record.acl)?),
-            Body::TokenIssued(record) => Record::TokenIssued {
-                hash: decode_array(&record.secret_hash, "secret hash")?,
-                expires_at: Timestamp(record.expires_at),
-                issuer: record.issuer.map(TokenIssuer::from_stored),
-            },
-            Body::TokenRedeemed(record) => Record::TokenRedeemed {
-                hash: decode_array(&record.secret_hash, "secret hash")?,
-                redeemer: decode_array(&record.redeemer, "redeemer")?,
-                broker: BrokerId(record.broker_id),
-            },
-            Body::TokenRemoved(record) => {
-                Record::TokenRemoved { hash: decode_array(&record.secret_hash, "secret hash")? }
-            }
-            Body::AuthoritySet(record) => Record::AuthoritySet { sealed: record.sealed.into() },
-            Body::Login(record) => Record::Login(LoginRecord::from_stored(record)?),
-            Body::CertificateRevoked(record) => Record::CertificateRevoked { serial: record.serial.into() },
-        })
+    decode {
+        Body::ClusterCreated(record) => Record::ClusterCreated { cluster_id: record.cluster_id.into() },
+        Body::LevelRaised(level) if Level(level) > Level::CURRENT => return Err(DecodeError::Level(Level(level))),
+        Body::BrokerStateChanged(record) => Record::BrokerStateChanged {
+            broker: BrokerId(record.broker_id),
+            epoch: record.broker_epoch,
+            state: BrokerState::from_stored(record.state, record.is_relieved)?,
+            is_slow: record.is_slow,
+        },
     }
 }
 
-impl Broker {
-    pub(crate) fn to_stored(&self) -> stored::BrokerRegistered {
+message_codec! {
+    KafkaAddress { listener, host, port as "Kafka port" } <=> stored::KafkaAddress { listener, host, port },
+    ConfigNotes { inert, inherited, is_auto_created } <=> stored::ConfigNotes { inert, inherited, is_auto_created },
+}
+
+/// Empty notes are omitted.
+impl Codec<Option<stored::ConfigNotes>> for ConfigNotes {
+    fn to_proto(&self) -> Option<stored::ConfigNotes> {
+        (*self != ConfigNotes::default()).then(|| self.to_proto())
+    }
+
+    fn from_proto(stored: Option<stored::ConfigNotes>) -> Decoded<ConfigNotes> {
+        ConfigNotes::from_proto(stored.unwrap_or_default())
+    }
+}
+
+impl Codec<stored::BrokerRegistered> for Broker {
+    fn to_proto(&self) -> stored::BrokerRegistered {
         let id = |id: &[u8; 16]| if *id == [0; 16] { Vec::new() } else { id.to_vec() };
         stored::BrokerRegistered {
             broker_id: self.id.0,
@@ -566,20 +414,21 @@ impl Broker {
             state: self.state.to_stored().into(),
             is_remembered: self.is_remembered,
             served_epoch: self.served_epoch,
-            kafka: KafkaAddress::all_to_stored(&self.kafka),
+            kafka: self.kafka.to_proto(),
             is_relieved: self.state == BrokerState::Relieved,
             is_slow: self.is_slow,
             level: self.level.0,
         }
     }
 
-    pub(crate) fn from_stored(stored: stored::BrokerRegistered) -> Result<Broker, DecodeError> {
+    fn from_proto(stored: stored::BrokerRegistered) -> Decoded<Broker> {
+        let id = |id: Vec<u8>, field| <[u8; 16]>::from_proto(id).map_err(|_| DecodeError::Field(field));
         let port = |port, field| u16::try_from(port).map_err(|_| DecodeError::Field(field));
         Ok(Broker {
             id: BrokerId(stored.broker_id),
             epoch: stored.broker_epoch,
-            incarnation: decode_id_or_zeros(&stored.incarnation, "incarnation")?,
-            directory: decode_id_or_zeros(&stored.directory, "directory")?,
+            incarnation: id(stored.incarnation, "incarnation")?,
+            directory: id(stored.directory, "directory")?,
             host: stored.host,
             port: port(stored.port, "port")?,
             peer_host: stored.peer_host,
@@ -590,77 +439,39 @@ impl Broker {
             node: stored.node,
             is_remembered: stored.is_remembered,
             served_epoch: stored.served_epoch,
-            kafka: KafkaAddress::all_from_stored(stored.kafka)?,
+            kafka: Codec::from_proto(stored.kafka)?,
             level: Level(stored.level),
         })
     }
 }
 
-impl KafkaAddress {
-    pub(crate) fn all_to_stored(addresses: &[KafkaAddress]) -> Vec<stored::KafkaAddress> {
-        let one = |KafkaAddress { listener, host, port }| stored::KafkaAddress {
-            listener,
-            host,
-            port: port.into(),
-        };
-        addresses.iter().cloned().map(one).collect()
-    }
-
-    pub(crate) fn all_from_stored(
-        stored: Vec<stored::KafkaAddress>,
-    ) -> Result<Vec<KafkaAddress>, DecodeError> {
-        let one = |stored::KafkaAddress { listener, host, port }| {
-            let port = u16::try_from(port).map_err(|_| DecodeError::Field("Kafka port"))?;
-            Ok(KafkaAddress { listener, host, port })
-        };
-        stored.into_iter().map(one).collect()
-    }
-}
-
-impl ConfigNotes {
-    pub(crate) fn to_stored(&self) -> Option<stored::ConfigNotes> {
-        let notes = || stored::ConfigNotes {
-            inert: self.inert.clone(),
-            inherited: self.inherited.iter().cloned().collect(),
-            is_auto_created: self.is_auto_created,
-        };
-        (*self != ConfigNotes::default()).then(notes)
-    }
-
-    pub(crate) fn from_stored(stored: Option<stored::ConfigNotes>) -> ConfigNotes {
-        let stored::ConfigNotes { inert, inherited, is_auto_created } = stored.unwrap_or_default();
-        ConfigNotes { inert, inherited: inherited.into_iter().collect_set(), is_auto_created }
-    }
-}
-
-impl Partition {
-    pub(crate) fn to_stored(&self) -> stored::PartitionAssignment {
-        let ids = |brokers: &[BrokerId]| brokers.iter().map(|id| id.0).collect();
+impl Codec<stored::PartitionAssignment> for Partition {
+    fn to_proto(&self) -> stored::PartitionAssignment {
         stored::PartitionAssignment {
             partition: self.index.0,
-            replicas: ids(&self.replicas),
+            replicas: self.replicas.to_proto(),
             leader: self.leader.map_or(0, |leader| leader.0),
             leader_epoch: self.leader_epoch.0,
             partition_epoch: self.partition_epoch,
-            in_sync_replicas: ids(&self.in_sync),
+            in_sync_replicas: self.in_sync.to_proto(),
             has_no_leader: self.leader.is_none(),
-            eligible_leader_replicas: ids(&self.eligible),
-            adding_replicas: ids(&self.adding),
-            removing_replicas: ids(&self.removing),
-            original_replicas: ids(&self.original),
+            eligible_leader_replicas: self.eligible.to_proto(),
+            adding_replicas: self.adding.to_proto(),
+            removing_replicas: self.removing.to_proto(),
+            original_replicas: self.original.to_proto(),
             is_recovering: self.is_recovering,
-            suspect_replicas: ids(&self.suspects),
-            witness_replicas: ids(&self.witnesses),
+            suspect_replicas: self.suspects.to_proto(),
+            witness_replicas: self.witnesses.to_proto(),
             doubtful_epochs: self.doubtful.to_stored(),
-            unclean_leader_epoch: self.unclean_epoch.map(|epoch| epoch.0),
+            unclean_leader_epoch: self.unclean_epoch.to_proto(),
         }
     }
 
-    pub(crate) fn from_stored(stored: stored::PartitionAssignment) -> Partition {
+    fn from_proto(stored: stored::PartitionAssignment) -> Decoded<Partition> {
         let ids = |brokers: Vec<u32>| brokers.into_iter().map(BrokerId).collect();
         // Records of early releases say only that the partition is recovering from an unclean election.
         let unclean = stored.unclean_leader_epoch.or(stored.is_recovering.then_some(stored.leader_epoch));
-        Partition {
+        Ok(Partition {
             index: PartitionIndex(stored.partition),
             replicas: ids(stored.replicas),
             leader: (!stored.has_no_leader).then_some(BrokerId(stored.leader)),
@@ -676,12 +487,12 @@ impl Partition {
             unclean_epoch: unclean.map(LeaderEpoch),
             witnesses: ids(stored.witness_replicas),
             doubtful: DoubtfulEpochs::from_stored(stored.doubtful_epochs),
-        }
+        })
     }
 }
 
-impl Acl {
-    pub(crate) fn to_stored(&self) -> stored::Acl {
+impl Codec<stored::Acl> for Acl {
+    fn to_proto(&self) -> stored::Acl {
         let (topic_prefix, group_prefix) = match self.operation {
             Role::Join => (String::new(), self.prefix.clone()),
             _ => (self.prefix.clone(), String::new()),
@@ -690,8 +501,7 @@ impl Acl {
         stored::Acl { principal, operation, topic_prefix, group_prefix }
     }
 
-    pub(crate) fn from_stored(stored: Option<stored::Acl>) -> Result<Acl, DecodeError> {
-        let stored = stored.ok_or(DecodeError::Field("right"))?;
+    fn from_proto(stored: stored::Acl) -> Decoded<Acl> {
         let operation = Role::from_stored(stored.operation)?;
         let (prefix, other) = match operation {
             Role::Join => (stored.group_prefix, stored.topic_prefix),
@@ -703,6 +513,8 @@ impl Acl {
         Ok(Acl { principal: stored.principal, operation, prefix })
     }
 }
+
+required_codec!(Acl, stored::Acl, "right");
 
 impl Role {
     fn to_stored(self) -> stored::AclOperation {
@@ -725,28 +537,4 @@ impl Role {
             Ok(stored::AclOperation::None) | Err(_) => Err(DecodeError::Field("operation")),
         }
     }
-}
-
-pub(crate) fn decode_acl_binding(stored: stored::AclBinding) -> Result<AclBinding, DecodeError> {
-    stored.try_into().map_err(|_| DecodeError::Field("access control entry"))
-}
-
-pub(crate) fn decode_creator(stored: String) -> Option<Arc<str>> {
-    (!stored.is_empty()).then(|| stored.into())
-}
-
-pub(crate) fn decode_topic_id(bytes: &[u8]) -> Result<TopicId, DecodeError> {
-    TopicId::from_slice(bytes).ok_or(DecodeError::Field("topic id"))
-}
-
-pub(crate) fn decode_array<const N: usize>(
-    bytes: &[u8],
-    field: &'static str,
-) -> Result<[u8; N], DecodeError> {
-    bytes.try_into().map_err(|_| DecodeError::Field(field))
-}
-
-/// Decodes a 16-byte id. An empty field, as in records that predate it, means zeros.
-pub(crate) fn decode_id_or_zeros(bytes: &[u8], field: &'static str) -> Result<[u8; 16], DecodeError> {
-    if bytes.is_empty() { Ok([0; 16]) } else { decode_array(bytes, field) }
 }

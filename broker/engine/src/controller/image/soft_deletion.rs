@@ -8,6 +8,8 @@ use std::sync::Arc;
 use quire_protocol::Timestamp;
 use quire_protocol::rpc::metadata as stored;
 
+use super::codec::{Codec, Decoded, message_codec, required_codec};
+use super::records::DecodeError;
 use super::{Image, Topic};
 
 /// A topic that is deleted within this time after its creation probably belongs to a test.
@@ -65,32 +67,9 @@ impl Topic {
     }
 }
 
-impl SoftDeletion {
-    pub(crate) fn to_stored(self) -> stored::SoftDeletion {
-        stored::SoftDeletion {
-            deleted_at: self.deleted_at.0,
-            expires_at: self.expires_at.0,
-            size: self.size.map(TopicSize::to_stored),
-            replicas: self.replicas,
-        }
-    }
-
-    pub(crate) fn from_stored(stored: stored::SoftDeletion) -> SoftDeletion {
-        SoftDeletion {
-            deleted_at: Timestamp(stored.deleted_at),
-            expires_at: Timestamp(stored.expires_at),
-            size: stored.size.map(TopicSize::from_stored),
-            replicas: stored.replicas,
-        }
-    }
+message_codec! {
+    SoftDeletion { deleted_at, expires_at, size, replicas } <=> stored::SoftDeletion { deleted_at, expires_at, size, replicas },
+    TopicSize { offsets, bytes } <=> stored::TopicSize { offsets, bytes },
 }
 
-impl TopicSize {
-    pub(crate) fn to_stored(self) -> stored::TopicSize {
-        stored::TopicSize { offsets: self.offsets, bytes: self.bytes }
-    }
-
-    pub(crate) fn from_stored(stored: stored::TopicSize) -> TopicSize {
-        TopicSize { offsets: stored.offsets, bytes: stored.bytes }
-    }
-}
+required_codec!(SoftDeletion, stored::SoftDeletion, "deletion");

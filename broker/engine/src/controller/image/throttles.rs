@@ -5,7 +5,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quire_protocol::rpc::metadata as stored;
 use quire_protocol::topic_config::{THROTTLED_FOLLOWERS, THROTTLED_LEADERS, values};
 use quire_protocol::{BrokerId, CollectBTree, PartitionIndex, TopicPartition};
 
@@ -84,10 +83,6 @@ impl Image {
             false => self.throttles.insert(broker, rates),
         };
     }
-}
-
-pub(crate) fn to_stored(broker: Option<BrokerId>, rates: Rates) -> stored::Throttles {
-    stored::Throttles { broker_id: broker.map(|id| id.0), rates }
 }
 
 /// Adds the replicas of a topic with throttled replicas that can copy from a leader now, and that no commit waits for.

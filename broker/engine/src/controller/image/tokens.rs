@@ -8,7 +8,7 @@ use quire_protocol::{BrokerId, Timestamp};
 
 use super::Image;
 use super::acls::{Acl, Requester};
-use super::records::{DecodeError, decode_array};
+use super::codec::{Codec, Decoded, decode_array, message_codec};
 
 /// A single-use token with which a broker joins the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -57,11 +57,11 @@ impl Token {
             expires_at: self.expires_at.0,
             redeemer: self.redeemed.map_or_else(Vec::new, |(redeemer, _)| redeemer.to_vec()),
             broker_id: self.redeemed.map_or(0, |(_, broker)| broker.0),
-            issuer: self.issuer.as_ref().map(TokenIssuer::to_stored),
+            issuer: self.issuer.to_proto(),
         }
     }
 
-    pub(super) fn from_stored(stored: stored::JoinToken) -> Result<Token, DecodeError> {
+    pub(super) fn from_stored(stored: stored::JoinToken) -> Decoded<Token> {
         let redeemed = match stored.redeemer.is_empty() {
             true => None,
             false => Some((decode_array(&stored.redeemer, "redeemer")?, BrokerId(stored.broker_id))),
@@ -69,18 +69,11 @@ impl Token {
         Ok(Token {
             expires_at: Timestamp(stored.expires_at),
             redeemed,
-            issuer: stored.issuer.map(TokenIssuer::from_stored),
+            issuer: Codec::from_proto(stored.issuer)?,
         })
     }
 }
 
-impl TokenIssuer {
-    pub(crate) fn to_stored(&self) -> stored::TokenIssuer {
-        let host = self.host.map(|host| host.to_string()).unwrap_or_default();
-        stored::TokenIssuer { principal: self.principal.to_string(), host }
-    }
-
-    pub(crate) fn from_stored(stored: stored::TokenIssuer) -> TokenIssuer {
-        TokenIssuer { principal: stored.principal.into(), host: stored.host.parse().ok() }
-    }
+message_codec! {
+    TokenIssuer { principal, host } <=> stored::TokenIssuer { principal, host },
 }

@@ -8,7 +8,7 @@ use quire_protocol::rpc::metadata as stored;
 use quire_protocol::{CollectBTree, LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId};
 
 use super::Topic;
-use super::records::{DecodeError, decode_topic_id};
+use super::codec::{Codec, Decoded, message_codec};
 
 /// The offsets of those partitions whose leaders reported them.
 pub type LogOffsets = BTreeMap<PartitionIndex, Range<Offset>>;
@@ -62,40 +62,19 @@ pub(crate) fn elapsed(since: Timestamp, now: Timestamp) -> Duration {
     Duration::from_millis(now.0.saturating_sub(since.0).max(0) as u64)
 }
 
-impl Undeletion {
-    pub(crate) fn to_stored(&self) -> stored::Undeletion {
-        stored::Undeletion {
-            at: self.at.0,
-            retention_delay_ms: self.retention_delay.as_millis() as u64,
-            first_epochs: self.first_epochs.iter().map(|epoch| epoch.0).collect(),
-            set_aside: self.set_aside.map(|id| id.0.to_vec()),
-            offsets: encode_offsets(&self.offsets),
-            replicas: self.replicas,
-        }
-    }
-
-    pub(crate) fn from_stored(stored: stored::Undeletion) -> Result<Undeletion, DecodeError> {
-        Ok(Undeletion {
-            at: Timestamp(stored.at),
-            retention_delay: Duration::from_millis(stored.retention_delay_ms),
-            first_epochs: stored.first_epochs.into_iter().map(LeaderEpoch).collect(),
-            set_aside: stored.set_aside.as_deref().map(decode_topic_id).transpose()?,
-            offsets: decode_offsets(stored.offsets),
-            replicas: stored.replicas,
-        })
-    }
+message_codec! {
+    Undeletion { at, retention_delay, first_epochs, set_aside, offsets, replicas }
+        <=> stored::Undeletion { at, retention_delay_ms: retention_delay, first_epochs, set_aside, offsets, replicas },
 }
 
-pub(crate) fn encode_offsets(offsets: &LogOffsets) -> BTreeMap<u32, stored::LogOffsets> {
-    offsets
-        .iter()
-        .map(|(index, log)| (index.0, stored::LogOffsets { start: log.start.0, end: log.end.0 }))
-        .collect_map()
-}
+impl Codec<BTreeMap<u32, stored::LogOffsets>> for LogOffsets {
+    fn to_proto(&self) -> BTreeMap<u32, stored::LogOffsets> {
+        let encode = |log: &Range<Offset>| stored::LogOffsets { start: log.start.0, end: log.end.0 };
+        self.iter().map(|(index, log)| (index.0, encode(log))).collect_map()
+    }
 
-pub(crate) fn decode_offsets(offsets: BTreeMap<u32, stored::LogOffsets>) -> LogOffsets {
-    offsets
-        .into_iter()
-        .map(|(index, log)| (PartitionIndex(index), Offset(log.start)..Offset(log.end)))
-        .collect_map()
+    fn from_proto(offsets: BTreeMap<u32, stored::LogOffsets>) -> Decoded<LogOffsets> {
+        let decode = |log: stored::LogOffsets| Offset(log.start)..Offset(log.end);
+        Ok(offsets.into_iter().map(|(index, log)| (PartitionIndex(index), decode(log))).collect_map())
+    }
 }

@@ -13,11 +13,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use quire_protocol::key_hash::{KeyHash, KeyHashes};
-use quire_protocol::rpc::controller::{self as sent, keys_request};
-use quire_protocol::{CollectBTree, PartitionIndex, Timestamp, TopicId, is_internal_topic};
+use quire_protocol::rpc::controller as sent;
+use quire_protocol::rpc::controller::keys_request::Report;
+use quire_protocol::{PartitionIndex, Timestamp, TopicId, is_internal_topic};
 
+use crate::controller::image::codec::{Codec, Decoded, message_codec, oneof_codec};
 use crate::controller::image::keys::TopicKeys;
-use crate::controller::image::records::{DecodeError, decode_topic_id};
+use crate::controller::image::records::DecodeError;
 use crate::controller::{Feature, Image, Record};
 
 /// A hash that has been the only one for this long is that of a producer. The keys of a custom partitioner fit a hash only briefly.
@@ -138,48 +140,24 @@ fn with_found(mut keys: TopicKeys, now: Timestamp, found: &FoundKeys) -> TopicKe
     keys
 }
 
-impl KeysRequest {
-    pub(in crate::controller) fn into_wire(self) -> sent::KeysRequest {
-        let report = match self.report {
-            KeysReport::BeginScan => keys_request::Report::BeginScan(true),
-            KeysReport::Named(hash) => keys_request::Report::Named(KeyHashes::from(hash).bits()),
-            KeysReport::Retired(hashes) => keys_request::Report::Retired(hashes.bits()),
-            KeysReport::SourceCounts(counts) => {
-                keys_request::Report::SourceCounts(sent::SourceCounts { counts })
-            }
-            KeysReport::Found(found) => keys_request::Report::Found(sent::FoundKeys {
-                partitions: found.partitions,
-                hashes: found.hashes.bits(),
-                has_keys: found.has_keys,
-                scanned: found.scanned.iter().map(|index| index.0).collect(),
-                are_dead_letters: found.are_dead_letters,
-            }),
-        };
-        sent::KeysRequest { topic_id: self.id.0.to_vec(), report: Some(report) }
-    }
+message_codec! {
+    KeysRequest { id, report as "report of keys" } <=> sent::KeysRequest { topic_id: id, report },
+    FoundKeys { partitions, hashes, has_keys, scanned, are_dead_letters }
+        <=> sent::FoundKeys { partitions, hashes, has_keys, scanned, are_dead_letters },
+}
 
-    pub(in crate::controller) fn from_wire(request: sent::KeysRequest) -> Result<KeysRequest, DecodeError> {
-        let report = match request.report {
-            Some(keys_request::Report::BeginScan(_)) => Some(KeysReport::BeginScan),
-            Some(keys_request::Report::Named(bits)) => {
-                KeyHashes::from_bits(bits).only().map(KeysReport::Named)
-            }
-            Some(keys_request::Report::Found(found)) => Some(KeysReport::Found(FoundKeys {
-                partitions: found.partitions,
-                hashes: KeyHashes::from_bits(found.hashes),
-                has_keys: found.has_keys,
-                scanned: found.scanned.into_iter().map(PartitionIndex).collect_set(),
-                are_dead_letters: found.are_dead_letters,
-            })),
-            Some(keys_request::Report::Retired(bits)) => {
-                Some(KeysReport::Retired(KeyHashes::from_bits(bits)))
-            }
-            Some(keys_request::Report::SourceCounts(sent)) => Some(KeysReport::SourceCounts(sent.counts)),
-            None => None,
-        };
-        Ok(KeysRequest {
-            id: decode_topic_id(&request.topic_id)?,
-            report: report.ok_or(DecodeError::Field("report of keys"))?,
-        })
+oneof_codec! {
+    KeysReport <=> Report {
+        Found(found) <=> Found(found),
+        Retired(hashes) <=> Retired(hashes),
+        SourceCounts(counts) <=> SourceCounts(sent::SourceCounts { counts }),
+    }
+    encode {
+        KeysReport::BeginScan => Report::BeginScan(true),
+        KeysReport::Named(hash) => Report::Named(KeyHashes::from(*hash).bits()),
+    }
+    decode {
+        Report::BeginScan(_) => KeysReport::BeginScan,
+        Report::Named(bits) => KeysReport::Named(KeyHashes::from_bits(bits).only().ok_or(DecodeError::Field("hash"))?),
     }
 }

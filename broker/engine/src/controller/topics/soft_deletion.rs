@@ -10,7 +10,8 @@ use quire_protocol::{Timestamp, TopicId, limits};
 use super::protection;
 use super::undeletion::Undelete;
 use crate::controller::image::archive::ArchiveChange;
-use crate::controller::image::records::{DecodeError, Record, decode_topic_id};
+use crate::controller::image::codec::{Codec, Decoded, oneof_codec};
+use crate::controller::image::records::{DecodeError, Record};
 use crate::controller::image::soft_deletion::{SoftDeletion, TopicSize};
 use crate::controller::image::{Image, Topic};
 use crate::controller::refusal::Result;
@@ -143,39 +144,12 @@ fn distinct(mut ids: Vec<TopicId>) -> impl Iterator<Item = TopicId> {
     ids.into_iter()
 }
 
-impl DeletionRequest {
-    pub(crate) fn into_wire(self) -> sent::DeletionRequest {
-        let encode = |ids: Vec<TopicId>| sent::TopicIds { ids: ids.iter().map(|id| id.0.to_vec()).collect() };
-        let body = match self {
-            DeletionRequest::SoftDelete { name, id, keep_for, size } => Body::SoftDelete(sent::SoftDelete {
-                name,
-                topic_id: id.map(|id| id.0.to_vec()),
-                keep_ms: keep_for.as_millis() as u64,
-                size: size.map(TopicSize::to_stored),
-            }),
-            DeletionRequest::Undelete(request) => Body::Undelete(request.into_wire()),
-            DeletionRequest::Expire(ids) => Body::Expire(encode(ids)),
-            DeletionRequest::Purge(ids) => Body::Purge(encode(ids)),
-        };
-        sent::DeletionRequest { body: Some(body) }
-    }
-
-    pub(crate) fn from_wire(sent: sent::DeletionRequest) -> Result<DeletionRequest, DecodeError> {
-        let decode = |sent: sent::TopicIds| -> Result<Vec<_>, _> {
-            sent.ids.iter().map(|id| decode_topic_id(id)).collect()
-        };
-        Ok(match sent.body.ok_or(DecodeError::Unknown)? {
-            Body::SoftDelete(sent::SoftDelete { name, topic_id, keep_ms, size }) => {
-                DeletionRequest::SoftDelete {
-                    name,
-                    id: topic_id.as_deref().map(decode_topic_id).transpose()?,
-                    keep_for: Duration::from_millis(keep_ms),
-                    size: size.map(TopicSize::from_stored),
-                }
-            }
-            Body::Undelete(sent) => DeletionRequest::Undelete(Undelete::from_wire(sent)?),
-            Body::Expire(ids) => DeletionRequest::Expire(decode(ids)?),
-            Body::Purge(ids) => DeletionRequest::Purge(decode(ids)?),
-        })
+oneof_codec! {
+    DeletionRequest <=> Body {
+        SoftDelete { name, id, keep_for, size }
+            <=> SoftDelete(sent::SoftDelete { name, topic_id: id, keep_ms: keep_for, size }),
+        Undelete(request) <=> Undelete(request),
+        Expire(ids) <=> Expire(sent::TopicIds { ids }),
+        Purge(ids) <=> Purge(sent::TopicIds { ids }),
     }
 }

@@ -16,9 +16,10 @@ use super::deleted_replicas;
 use crate::Random;
 use crate::controller::access::quotas;
 use crate::controller::image::acls::AclChange;
-use crate::controller::image::records::{DecodeError, Record, decode_topic_id};
+use crate::controller::image::codec::{Codec, Decoded};
+use crate::controller::image::records::Record;
 use crate::controller::image::soft_deletion::SoftDeletion;
-use crate::controller::image::undeletion::{LogOffsets, Undeletion, decode_offsets, elapsed, encode_offsets};
+use crate::controller::image::undeletion::{LogOffsets, Undeletion, elapsed};
 use crate::controller::image::{Image, Partition, Topic};
 use crate::controller::partitions::leadership;
 use crate::controller::refusal::Result;
@@ -165,23 +166,23 @@ fn retention_delay(topic: &Topic, deletion: SoftDeletion, now: Timestamp) -> Dur
     earlier.saturating_add(elapsed(deletion.deleted_at, now))
 }
 
-impl Undelete {
-    pub(crate) fn into_wire(self) -> sent::Undelete {
+impl Codec<sent::Undelete> for Undelete {
+    fn to_proto(&self) -> sent::Undelete {
         sent::Undelete {
-            topic_id: self.id.0.to_vec(),
-            name: self.name,
+            topic_id: self.id.to_proto(),
+            name: self.name.clone(),
             is_forced: self.set_aside.as_ref().is_some_and(|aside| aside.is_forced),
-            set_aside_as: self.set_aside.map(|aside| aside.name),
-            offsets: encode_offsets(&self.offsets),
+            set_aside_as: self.set_aside.as_ref().map(|aside| aside.name.clone()),
+            offsets: self.offsets.to_proto(),
         }
     }
 
-    pub(crate) fn from_wire(sent: sent::Undelete) -> Result<Undelete, DecodeError> {
+    fn from_proto(sent: sent::Undelete) -> Decoded<Undelete> {
         Ok(Undelete {
-            id: decode_topic_id(&sent.topic_id)?,
+            id: Codec::from_proto(sent.topic_id)?,
             name: sent.name,
             set_aside: sent.set_aside_as.map(|name| SetAside { name, is_forced: sent.is_forced }),
-            offsets: decode_offsets(sent.offsets),
+            offsets: Codec::from_proto(sent.offsets)?,
         })
     }
 }

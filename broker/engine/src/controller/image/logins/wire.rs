@@ -1,204 +1,172 @@
 //! Users and rotations in the metadata log, in snapshots, and between brokers.
 
 use std::num::NonZeroU32;
-use std::sync::Arc;
-use std::time::Duration;
 
+use quire_protocol::CollectBTree;
 use quire_protocol::rpc::controller::login_request::Body as Asked;
 use quire_protocol::rpc::metadata::login_record::Body;
 use quire_protocol::rpc::{controller as sent, metadata as stored};
-use quire_protocol::{CollectBTree, Timestamp};
 
 use super::{
     IssuedCertificate, LoginRecord, LoginRequest, Logins, OldPassword, Password, Rotation, ScramCredential,
     ScramKeys, ScramMechanism, Series, User, UserChange,
 };
+use crate::controller::image::codec::{Codec, Decoded, message_codec, oneof_codec};
 use crate::controller::image::records::DecodeError;
 
-impl Logins {
-    pub(crate) fn to_stored(&self) -> Vec<stored::LoginRecord> {
+oneof_codec! {
+    LoginRecord <=> Body {
+        UserSet(user) <=> UserSet(user),
+        UserRemoved(name) <=> UserRemoved(name),
+    }
+    encode {
+        LoginRecord::RotationSet(Some(rotation)) => Body::RotationSet(rotation.to_proto()),
+        LoginRecord::RotationSet(None) => Body::RotationEnded(true),
+    }
+    decode {
+        Body::RotationSet(rotation) => LoginRecord::RotationSet(Some(Codec::from_proto(rotation)?)),
+        Body::RotationEnded(_) => LoginRecord::RotationSet(None),
+    }
+}
+
+oneof_codec! {
+    UserChange <=> Asked {
+        Create(issued) <=> Create(issued),
+        Certify(issued) <=> Certify(issued),
+        SetPassword(password) <=> SetPassword(password),
+        RotatePassword(password, keep_old_ms) <=> RotatePassword(sent::RotatePassword { password, keep_old_ms }),
+        DeleteCredential(mechanism) <=> DeleteCredential(mechanism),
+        Revoke(series) <=> Revoke(series),
+        RevokePrincipal(series) <=> RevokePrincipal(series),
+        Reserve(series) <=> Reserve(series),
+    }
+    encode {
+        UserChange::SetCredential(mechanism, credential, series) => {
+            let credential = Some(encode_credential((mechanism, credential)));
+            Asked::SetCredential(sent::SetScramCredential { credential, series: series.0 })
+        }
+        UserChange::Seen => Asked::Seen(true),
+        UserChange::Delete => Asked::Delete(true),
+    }
+    decode {
+        Asked::SetCredential(sent::SetScramCredential { credential, series }) => {
+            let (mechanism, credential) = decode_credential(credential.unwrap_or_default())?;
+            UserChange::SetCredential(mechanism, credential, Series(series))
+        }
+        Asked::Seen(_) => UserChange::Seen,
+        Asked::Delete(_) => UserChange::Delete,
+        // These cases change no user. `LoginRequest` decodes them.
+        Asked::BeginRotation(_) | Asked::SwitchAuthority(_) | Asked::EndRotation(_) => return Err(DecodeError::Unknown),
+    }
+}
+
+message_codec! {
+    User { name, series, expires_at, certified_at, seen_at, password, old_password, is_reserved }
+        <=> stored::User { name, series, expires_at, certified_at, seen_at, password, old_password, is_reserved },
+    OldPassword { password, valid_until } <=> stored::OldPassword { password, valid_until },
+    Rotation { other, is_switched, since } <=> stored::Rotation { other, is_switched, since },
+    IssuedCertificate { series, expires_at } <=> sent::IssuedCertificate { series, expires_at },
+}
+
+impl Codec<Vec<stored::LoginRecord>> for Logins {
+    fn to_proto(&self) -> Vec<stored::LoginRecord> {
         let users = self.users().cloned().map(LoginRecord::UserSet);
         let rotation = self.rotation.clone().map(|rotation| LoginRecord::RotationSet(Some(rotation)));
-        users.chain(rotation).map(|record| record.to_stored()).collect()
+        users.chain(rotation).map(|record| stored::LoginRecord { body: record.to_proto() }).collect()
     }
 
-    pub(crate) fn from_stored(records: Vec<stored::LoginRecord>) -> Result<Logins, DecodeError> {
+    fn from_proto(records: Vec<stored::LoginRecord>) -> Decoded<Logins> {
         let mut logins = Logins::default();
         for record in records {
-            logins.apply(&LoginRecord::from_stored(record)?);
+            logins.apply(&LoginRecord::from_proto(record.body)?);
         }
         Ok(logins)
     }
 }
 
-impl LoginRecord {
-    pub(crate) fn to_stored(&self) -> stored::LoginRecord {
-        let body = match self {
-            LoginRecord::UserSet(user) => Body::UserSet(stored::User {
-                name: user.name.to_string(),
-                series: user.series.0,
-                expires_at: user.expires_at.map(|at| at.0),
-                certified_at: user.certified_at.0,
-                seen_at: user.seen_at.map(|at| at.0),
-                password: user.password.as_deref().map(encode_password),
-                old_password: user.old_password.as_ref().map(|old| stored::OldPassword {
-                    password: Some(encode_password(&old.password)),
-                    valid_until: old.valid_until.0,
-                }),
-                is_reserved: user.is_reserved,
-            }),
-            LoginRecord::UserRemoved(name) => Body::UserRemoved(name.to_string()),
-            LoginRecord::RotationSet(Some(Rotation { other, is_switched, since })) => {
-                Body::RotationSet(stored::Rotation {
-                    other: other.to_vec(),
-                    is_switched: *is_switched,
-                    since: since.0,
-                })
-            }
-            LoginRecord::RotationSet(None) => Body::RotationEnded(true),
-        };
-        stored::LoginRecord { body: Some(body) }
-    }
-
-    pub(crate) fn from_stored(record: stored::LoginRecord) -> Result<LoginRecord, DecodeError> {
-        Ok(match record.body.ok_or(DecodeError::Unknown)? {
-            Body::UserSet(user) => LoginRecord::UserSet(Arc::new(User {
-                name: user.name.into(),
-                series: Series(user.series),
-                expires_at: user.expires_at.map(Timestamp),
-                certified_at: Timestamp(user.certified_at),
-                seen_at: user.seen_at.map(Timestamp),
-                password: user.password.map(decode_password).transpose()?,
-                old_password: user.old_password.map(decode_old_password).transpose()?,
-                is_reserved: user.is_reserved,
-            })),
-            Body::UserRemoved(name) => LoginRecord::UserRemoved(name.into()),
-            Body::RotationSet(stored::Rotation { other, is_switched, since }) => {
-                LoginRecord::RotationSet(Some(Rotation {
-                    other: other.into(),
-                    is_switched,
-                    since: Timestamp(since),
-                }))
-            }
-            Body::RotationEnded(_) => LoginRecord::RotationSet(None),
-        })
-    }
-}
-
-impl LoginRequest {
-    pub(crate) fn to_wire(&self) -> sent::LoginRequest {
+impl Codec<sent::LoginRequest> for LoginRequest {
+    fn to_proto(&self) -> sent::LoginRequest {
         let (user, body) = match self {
-            LoginRequest::User(name, change) => (name.as_str(), encode_user_change(change)),
-            LoginRequest::BeginRotation(sealed) => ("", Asked::BeginRotation(sealed.to_vec())),
-            LoginRequest::SwitchAuthority => ("", Asked::SwitchAuthority(true)),
-            LoginRequest::EndRotation => ("", Asked::EndRotation(true)),
+            LoginRequest::User(name, change) => (name.as_str(), change.to_proto()),
+            LoginRequest::BeginRotation(sealed) => ("", Some(Asked::BeginRotation(sealed.to_vec()))),
+            LoginRequest::SwitchAuthority => ("", Some(Asked::SwitchAuthority(true))),
+            LoginRequest::EndRotation => ("", Some(Asked::EndRotation(true))),
         };
-        sent::LoginRequest { user: user.to_owned(), body: Some(body) }
+        sent::LoginRequest { user: user.to_owned(), body }
     }
 
-    pub(crate) fn from_wire(request: sent::LoginRequest) -> Result<LoginRequest, DecodeError> {
-        let read = |sent: sent::IssuedCertificate| IssuedCertificate {
-            series: Series(sent.series),
-            expires_at: Timestamp(sent.expires_at),
-        };
-        let of_user = |change| LoginRequest::User(request.user, change);
-        Ok(match request.body.ok_or(DecodeError::Unknown)? {
-            Asked::Create(issued) => of_user(UserChange::Create(read(issued))),
-            Asked::Certify(issued) => of_user(UserChange::Certify(read(issued))),
-            Asked::SetPassword(password) => of_user(UserChange::SetPassword(decode_password(password)?)),
-            Asked::SetCredential(sent::SetScramCredential { credential, series }) => {
-                let (mechanism, credential) = decode_credential(credential.unwrap_or_default())?;
-                of_user(UserChange::SetCredential(mechanism, credential, Series(series)))
-            }
-            Asked::DeleteCredential(number) => {
-                of_user(UserChange::DeleteCredential(decode_mechanism(number)?))
-            }
-            Asked::RotatePassword(sent::RotatePassword { password, keep_old_ms }) => {
-                let password = decode_password(password.unwrap_or_default())?;
-                of_user(UserChange::RotatePassword(password, Duration::from_millis(keep_old_ms)))
-            }
-            Asked::RevokePrincipal(series) => of_user(UserChange::RevokePrincipal(Series(series))),
-            Asked::Reserve(series) => of_user(UserChange::Reserve(Series(series))),
-            Asked::Seen(_) => of_user(UserChange::Seen),
-            Asked::Revoke(series) => of_user(UserChange::Revoke(Series(series))),
-            Asked::Delete(_) => of_user(UserChange::Delete),
-            Asked::BeginRotation(sealed) => LoginRequest::BeginRotation(sealed.into()),
-            Asked::SwitchAuthority(_) => LoginRequest::SwitchAuthority,
-            Asked::EndRotation(_) => LoginRequest::EndRotation,
+    fn from_proto(request: sent::LoginRequest) -> Decoded<LoginRequest> {
+        Ok(match request.body {
+            Some(Asked::BeginRotation(sealed)) => LoginRequest::BeginRotation(sealed.into()),
+            Some(Asked::SwitchAuthority(_)) => LoginRequest::SwitchAuthority,
+            Some(Asked::EndRotation(_)) => LoginRequest::EndRotation,
+            change => LoginRequest::User(request.user, UserChange::from_proto(change)?),
         })
     }
 }
 
-fn encode_user_change(change: &UserChange) -> Asked {
-    let write = |issued: &IssuedCertificate| sent::IssuedCertificate {
-        series: issued.series.0,
-        expires_at: issued.expires_at.0,
-    };
-    match change {
-        UserChange::Create(issued) => Asked::Create(write(issued)),
-        UserChange::Certify(issued) => Asked::Certify(write(issued)),
-        UserChange::SetPassword(password) => Asked::SetPassword(encode_password(password)),
-        UserChange::SetCredential(mechanism, credential, series) => {
-            let credential = Some(encode_credential((mechanism, credential)));
-            Asked::SetCredential(sent::SetScramCredential { credential, series: series.0 })
-        }
-        UserChange::DeleteCredential(mechanism) => Asked::DeleteCredential(*mechanism as i32),
-        UserChange::RotatePassword(password, keep_old) => Asked::RotatePassword(sent::RotatePassword {
-            password: Some(encode_password(password)),
-            keep_old_ms: keep_old.as_millis() as u64,
-        }),
-        UserChange::RevokePrincipal(series) => Asked::RevokePrincipal(series.0),
-        UserChange::Reserve(series) => Asked::Reserve(series.0),
-        UserChange::Seen => Asked::Seen(true),
-        UserChange::Revoke(series) => Asked::Revoke(series.0),
-        UserChange::Delete => Asked::Delete(true),
-    }
-}
-
-/// Writes the short form with one salt if it can hold the password, as it can for each one of `quire user password`.
-fn encode_password(password: &Password) -> stored::Password {
-    match ScramMechanism::ALL.map(|mechanism| password.0.get(&mechanism).cloned()) {
-        [Some(sha256), Some(sha512)]
-            if sha256.salt == sha512.salt && sha256.iterations == sha512.iterations =>
-        {
-            stored::Password {
-                salt: sha256.salt,
-                iterations: sha256.iterations.get(),
-                stored_key_256: sha256.keys.stored,
-                server_key_256: sha256.keys.server,
-                stored_key_512: sha512.keys.stored,
-                server_key_512: sha512.keys.server,
-                credentials: Vec::new(),
+impl Codec<stored::Password> for Password {
+    /// Writes the short form with one salt if it can hold the password, as it can for each one of `quire user password`.
+    fn to_proto(&self) -> stored::Password {
+        match ScramMechanism::ALL.map(|mechanism| self.0.get(&mechanism).cloned()) {
+            [Some(sha256), Some(sha512)]
+                if sha256.salt == sha512.salt && sha256.iterations == sha512.iterations =>
+            {
+                stored::Password {
+                    salt: sha256.salt,
+                    iterations: sha256.iterations.get(),
+                    stored_key_256: sha256.keys.stored,
+                    server_key_256: sha256.keys.server,
+                    stored_key_512: sha512.keys.stored,
+                    server_key_512: sha512.keys.server,
+                    credentials: Vec::new(),
+                }
             }
+            _ => stored::Password {
+                credentials: self.0.iter().map(encode_credential).collect(),
+                ..stored::Password::default()
+            },
         }
-        _ => stored::Password {
-            credentials: password.0.iter().map(encode_credential).collect(),
-            ..stored::Password::default()
-        },
+    }
+
+    fn from_proto(password: stored::Password) -> Decoded<Password> {
+        let shared = |mechanism: ScramMechanism, stored_key, server_key| stored::ScramCredential {
+            mechanism: mechanism as i32,
+            salt: password.salt.clone(),
+            iterations: password.iterations,
+            stored_key,
+            server_key,
+        };
+        let credentials = match password.credentials.is_empty() {
+            true => vec![
+                shared(ScramMechanism::Sha256, password.stored_key_256, password.server_key_256),
+                shared(ScramMechanism::Sha512, password.stored_key_512, password.server_key_512),
+            ],
+            false => password.credentials,
+        };
+        Ok(Password(credentials.into_iter().map(decode_credential).try_collect_map()?))
     }
 }
 
-fn decode_password(password: stored::Password) -> Result<Arc<Password>, DecodeError> {
-    let shared = |mechanism: ScramMechanism, stored_key, server_key| stored::ScramCredential {
-        mechanism: mechanism as i32,
-        salt: password.salt.clone(),
-        iterations: password.iterations,
-        stored_key,
-        server_key,
-    };
-    let credentials = match password.credentials.is_empty() {
-        true => vec![
-            shared(ScramMechanism::Sha256, password.stored_key_256, password.server_key_256),
-            shared(ScramMechanism::Sha512, password.stored_key_512, password.server_key_512),
-        ],
-        false => password.credentials,
-    };
-    Ok(Arc::new(Password(credentials.into_iter().map(decode_credential).try_collect_map()?)))
+/// A missing password is rejected like an empty one.
+impl Codec<Option<stored::Password>> for Password {
+    fn to_proto(&self) -> Option<stored::Password> {
+        Some(self.to_proto())
+    }
+
+    fn from_proto(password: Option<stored::Password>) -> Decoded<Password> {
+        Password::from_proto(password.unwrap_or_default())
+    }
 }
 
-fn decode_old_password(old: stored::OldPassword) -> Result<OldPassword, DecodeError> {
-    let password = decode_password(old.password.unwrap_or_default())?;
-    Ok(OldPassword { password, valid_until: Timestamp(old.valid_until) })
+impl Codec<i32> for ScramMechanism {
+    fn to_proto(&self) -> i32 {
+        *self as i32
+    }
+
+    fn from_proto(number: i32) -> Decoded<ScramMechanism> {
+        ScramMechanism::from_number(number).ok_or(DecodeError::Field("SCRAM mechanism"))
+    }
 }
 
 fn encode_credential(
@@ -214,15 +182,9 @@ fn encode_credential(
     }
 }
 
-fn decode_credential(
-    credential: stored::ScramCredential,
-) -> Result<(ScramMechanism, ScramCredential), DecodeError> {
+fn decode_credential(credential: stored::ScramCredential) -> Decoded<(ScramMechanism, ScramCredential)> {
     let stored::ScramCredential { mechanism, salt, iterations, stored_key, server_key } = credential;
     let iterations = NonZeroU32::new(iterations).ok_or(DecodeError::Field("iteration count"))?;
     let keys = ScramKeys { stored: stored_key, server: server_key };
-    Ok((decode_mechanism(mechanism)?, ScramCredential { salt, iterations, keys }))
-}
-
-fn decode_mechanism(number: i32) -> Result<ScramMechanism, DecodeError> {
-    ScramMechanism::from_number(number).ok_or(DecodeError::Field("SCRAM mechanism"))
+    Ok((Codec::from_proto(mechanism)?, ScramCredential { salt, iterations, keys }))
 }

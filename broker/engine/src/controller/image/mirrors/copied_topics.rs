@@ -10,7 +10,7 @@ use quire_protocol::rpc::metadata as stored;
 use quire_protocol::{CollectBTree, Timestamp, TopicId};
 
 use super::MirrorChange;
-use crate::controller::image::records::{DecodeError, decode_topic_id};
+use crate::controller::image::codec::{Codec, Decoded, message_codec};
 use crate::controller::image::{Image, Topic};
 
 /// Any reader of a topic can cause a note, so their number and size are limited.
@@ -114,16 +114,10 @@ impl CopyNote {
         let topics = self.topics.iter().copied().filter(is_new).take(TOPICS_AT_ONCE).collect_set();
         (!topics.is_empty()).then_some(CopyNote { topics, ..self })
     }
+}
 
-    pub(crate) fn into_stored(self) -> stored::CopiesNoted {
-        let topic_ids = self.topics.iter().map(|id| id.0.to_vec()).collect();
-        stored::CopiesNoted { standby_id: self.standby_id, client: self.client, topic_ids }
-    }
-
-    pub(crate) fn from_stored(stored: stored::CopiesNoted) -> Result<CopyNote, DecodeError> {
-        let topics = stored.topic_ids.iter().map(|id| decode_topic_id(id)).try_collect_set()?;
-        Ok(CopyNote { standby_id: stored.standby_id, client: stored.client, topics })
-    }
+message_codec! {
+    CopyNote { standby_id, client, topics } <=> stored::CopiesNoted { standby_id, client, topic_ids: topics },
 }
 
 impl CopiedTopic {
@@ -136,14 +130,12 @@ impl CopiedTopic {
         }
     }
 
-    pub(crate) fn from_stored(
-        stored: stored::CopiedTopic,
-    ) -> Result<(TopicId, Arc<CopiedTopic>), DecodeError> {
+    pub(crate) fn from_stored(stored: stored::CopiedTopic) -> Decoded<(TopicId, Arc<CopiedTopic>)> {
         let topic = CopiedTopic {
             name: stored.name.into(),
             standbys: stored.standbys,
             created_at: Timestamp(stored.created_at),
         };
-        Ok((decode_topic_id(&stored.public_id)?, Arc::new(topic)))
+        Ok((TopicId::from_proto(stored.public_id)?, Arc::new(topic)))
     }
 }

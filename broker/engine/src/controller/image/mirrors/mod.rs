@@ -11,7 +11,7 @@
 mod copied_topics;
 mod selection;
 mod stored_point;
-pub(crate) mod wire;
+mod wire;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;

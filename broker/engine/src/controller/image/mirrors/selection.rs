@@ -7,6 +7,7 @@ use quire_protocol::rpc::metadata as stored;
 use quire_protocol::{CollectBTree, TopicId};
 
 use super::{HaltKind, MirrorState, TopicMirror};
+use crate::controller::image::codec::{Codec, Decoded};
 use crate::controller::image::{Image, Topic};
 
 /// The topics of a source whose names have one prefix.
@@ -70,30 +71,29 @@ impl Selection {
     pub fn is_of(&self, source: &str, cluster_id: &str) -> bool {
         *self.source == *source && *self.cluster_id == *cluster_id
     }
+}
 
-    pub(crate) fn to_stored(&self) -> stored::MirrorSelection {
+impl Codec<stored::MirrorSelection> for Selection {
+    fn to_proto(&self) -> stored::MirrorSelection {
         stored::MirrorSelection {
             source: self.source.to_string(),
             cluster_id: self.cluster_id.to_string(),
             prefix: self.prefix.to_string(),
             replicas: self.replicas,
             is_promoted: self.is_promoted,
-            promoted_topic_ids: self.promoted_topics.iter().map(|id| id.0.to_vec()).collect(),
+            promoted_topic_ids: self.promoted_topics.to_proto(),
         }
     }
 
-    pub(crate) fn from_stored(stored: stored::MirrorSelection) -> Selection {
-        Selection {
+    fn from_proto(stored: stored::MirrorSelection) -> Decoded<Selection> {
+        let promoted_topics = stored.promoted_topic_ids.iter().filter_map(|id| TopicId::from_slice(id));
+        Ok(Selection {
             source: stored.source.into(),
             cluster_id: stored.cluster_id.into(),
             prefix: stored.prefix.into(),
             replicas: stored.replicas,
             is_promoted: stored.is_promoted,
-            promoted_topics: stored
-                .promoted_topic_ids
-                .iter()
-                .filter_map(|id| TopicId::from_slice(id))
-                .collect_set(),
-        }
+            promoted_topics: promoted_topics.collect_set(),
+        })
     }
 }
