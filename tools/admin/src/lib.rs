@@ -19,6 +19,8 @@ pub mod transaction;
 pub mod user;
 
 mod election;
+#[cfg(test)]
+mod fixtures;
 mod preview;
 mod retry;
 mod secret;

@@ -289,3 +289,23 @@ impl<'a> From<&'a Acl> for AclJson<'a> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::assert_json;
+    use quire_client::acl::Operation;
+
+    #[test]
+    fn json_keeps_its_fields() {
+        let role = |operation| Acl { principal: "billing".into(), operation, prefix: "bill.".into() };
+        assert_json(
+            "acl-roles",
+            [AclOperation::Consume, AclOperation::Join].map(role).iter().map(AclJson::from),
+        );
+
+        let entry =
+            AclBinding::new("shop", Operation::Read, ResourceType::Group, "orders").with_host("192.0.2.1");
+        assert_json("acl-entries", [EntryJson::from(&entry)]);
+    }
+}

@@ -374,7 +374,8 @@ struct RemovedJson {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quire_client::{Broker, BrokerState, WrongClock};
+    use crate::fixtures::{self, assert_json};
+    use quire_client::{Broker, BrokerState, Finding, WrongClock};
 
     fn test_broker(id: u32, state: BrokerState, in_sync: u32) -> BrokerStatus {
         let broker = Broker { id: BrokerId(id), host: "10.0.0.1".into(), port: 9440 + id as u16, rack: None };
@@ -445,5 +446,50 @@ mod tests {
         );
         level.oldest_rollback = Some("0.1.1".to_owned());
         assert!(feature_level(&level).ends_with("as far as 0.1.1; the manual lists its conditions\n"));
+    }
+
+    #[test]
+    fn json_keeps_its_fields() {
+        let mut broker = BrokerStatus { epoch: 4, ..test_broker(1, BrokerState::Draining, 7) };
+        broker.broker.rack = Some("rack".into());
+        let suspect = SuspectReplica {
+            broker: BrokerId(11),
+            topic: "flights".into(),
+            partition: quire_client::PartitionIndex(12),
+            why: "a sync failed".into(),
+        };
+        let mut report = ClusterReport::from(ClusterStatus {
+            cluster_id: "c-1".into(),
+            controller: Some(BrokerId(13)),
+            controller_term: 14,
+            voters: fixtures::brokers(&[15, 16]),
+            learners: fixtures::brokers(&[17]),
+            brokers: vec![broker, test_broker(2, BrokerState::Fenced, 0)],
+            partitions: 18,
+            under_replicated: 19,
+            offline: 20,
+            recovering: 21,
+            reassigning: 22,
+            unbalanced: 23,
+            suspect_count: 24,
+            suspects: vec![suspect],
+            unasked: fixtures::brokers(&[25]),
+        });
+        report.wrong_clocks = vec![WrongClock::new(BrokerId(1), -26)];
+        let mut finding = Finding::of_client(BrokerId(27), "check", "summary".into(), "detail".into());
+        finding.event_number = Some(28);
+        report.findings = vec![finding];
+        let level = report.feature_level.insert(FeatureLevel::default());
+        (level.supported, level.required, level.oldest_rollback) = (29, 30, Some("0.1.1".into()));
+
+        let empty = ClusterReport::default();
+        let mut verdict = summarize_with_imbalance(&empty, None);
+        (verdict.text, verdict.is_well) = ("verdict".into(), true);
+        let full = StatusJson {
+            mirrors: vec![SummaryJson::new(&[&fixtures::mirror()])],
+            archive: Some(ArchiveJson::new(&fixtures::archive())),
+            ..StatusJson::new(&verdict, &report, Some("imbalance".into()))
+        };
+        assert_json("cluster-status", [full, StatusJson::new(&verdict, &empty, None)]);
     }
 }

@@ -131,6 +131,7 @@ impl<'a> From<&'a PartitionMove> for MoveJson<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::fixtures::{assert_json, brokers};
     use quire_client::PartitionIndex;
 
     #[test]
@@ -148,5 +149,12 @@ mod tests {
              flights     3  1,2       2,1  (leader only)\n \
              2 moves, 1 copied\n"
         );
+    }
+
+    #[test]
+    fn json_keeps_its_fields() {
+        let (from, to) = (brokers(&[1, 2]), brokers(&[4, 1]));
+        let planned = PartitionMove { topic: "flights".into(), partition: PartitionIndex(3), from, to };
+        assert_json("cluster-rebalance", [MoveJson::from(&planned)]);
     }
 }

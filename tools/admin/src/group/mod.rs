@@ -322,3 +322,27 @@ impl<'a> ExplanationJson<'a> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::assert_json;
+    use quire_command::group::sample;
+
+    #[test]
+    fn json_keeps_its_fields() {
+        let mut beyond_end = sample::progress(0, 30, 10, 0, None);
+        beyond_end.committed = Some(quire_client::Offset(31));
+        let snapshot = sample::snapshot(vec![sample::member("a", &[0])], vec![beyond_end]);
+
+        let (summary, none) = (&snapshot.group.summary, BTreeSet::new());
+        let named = [summary.name.clone()].collect_set();
+        let summaries =
+            [SummaryJson::new(summary, &named, None, &none), SummaryJson::new(summary, &none, None, &named)];
+        assert_json("group-list", summaries);
+
+        let mut finding = explain::explain(&snapshot, &snapshot).remove(0);
+        (finding.weight, finding.what, finding.todo) = (Severity::Slow, "what".into(), "todo".into());
+        assert_json("group-explain", [ExplanationJson::new(&snapshot, &[finding])]);
+    }
+}

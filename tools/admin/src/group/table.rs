@@ -345,10 +345,11 @@ fn millis(time: Duration) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use quire_client::{GroupMember, Offset};
+    use quire_client::{Error, GroupMember, MemberDetails, Offset, ProgressLog};
     use quire_command::group::sample::{self, snapshot};
 
     use super::*;
+    use crate::fixtures::{assert_json, ms};
 
     fn progress() -> GroupProgress {
         sample::progress(0, 30, 10, 0, None)
@@ -425,5 +426,38 @@ mod tests {
         let page = format_group(&departed, &BTreeSet::new(), Palette::PLAIN);
         assert!(!page.contains("has no partition"), "{page}");
         assert!(page.contains("static member k"), "{page}");
+    }
+
+    #[test]
+    fn json_keeps_its_fields() {
+        let revoking = sample::member("a", &[4]).assigned;
+        let member =
+            GroupMember { rack: Some("rack".into()), epoch: 6, revoking, ..sample::member("a", &[3]) };
+        let mut details = MemberDetails::default();
+        (details.protocol, details.pattern) = ("consumer".into(), Some("fl.*".into()));
+        let log = ProgressLog {
+            log_start: Offset(11),
+            end: Offset(40),
+            lag: 12,
+            behind: ms(13),
+            retention_in: ms(14),
+            lost: 15,
+        };
+        let read = GroupProgress { log: Ok(log), ..sample::progress(3, 40, 16, 17, Some(0)) };
+        let failed = GroupProgress { log: Err(Error::InvalidRequest("why".into())), ..progress() };
+
+        let mut in_flight = ShareProgress::default();
+        (in_flight.acquired, in_flight.finished, in_flight.rejected, in_flight.given_up) =
+            (Some(21), 22, 23, 24);
+        (in_flight.is_at_lock_limit, in_flight.dead_letter_error) = (true, Some("no topic".into()));
+        let held = in_flight.oldest.get_or_insert_default();
+        (held.offset, held.member, held.deliveries) = (Offset(25), "holder".into(), 26);
+        held.held_for = Duration::from_millis(27);
+
+        let mut full = snapshot(vec![member.clone(), departed_member()], vec![read, failed]);
+        full.offsets_retention = ms(31);
+        full.member_details.insert(member.id, details);
+        full.share.get_or_insert_default().partitions.insert(sample::id(3), in_flight);
+        assert_json("group-describe", [to_json(&full), to_json(&snapshot(Vec::new(), Vec::new()))]);
     }
 }

@@ -1,6 +1,7 @@
 //! `quire quota usage`: how much of their quotas clients use on each broker, and which are throttled.
 
 use quire_client::Client;
+use quire_client::quota::QuotaMeter;
 use quire_command::advice;
 use quire_command::cluster::quotas;
 use quire_command::failure::Failure;
@@ -24,19 +25,7 @@ pub(super) async fn run(client: &Client, json: bool) -> Result<(), Failure> {
     let usage = client.admin().quota_usage().await?;
     quotas::describe_gaps(&usage).iter().for_each(|gap| output::note(gap));
     if json {
-        return usage.meters.iter().try_for_each(|meter| {
-            output::print_json(&MeterJson {
-                broker: meter.broker.0,
-                user: meter.user.as_deref(),
-                client_id: meter.client_id.as_deref(),
-                quota: quotas::kind_name(meter.kind),
-                limit: meter.limit,
-                used: meter.used,
-                throttled: meter.is_throttled,
-                throttled_ms: meter.throttled_time.as_millis(),
-                refused_connections: meter.refused_connections,
-            })
-        });
+        return usage.meters.iter().try_for_each(|meter| output::print_json(&meter_json(meter)));
     }
     if usage.meters.is_empty() {
         output::note(&format!("{}   see: {}", quotas::NO_METERS, advice!("quota list")));
@@ -62,4 +51,36 @@ pub(super) async fn run(client: &Client, json: bool) -> Result<(), Failure> {
         table.row(cells);
     }
     output::print(&table.render(Palette::stdout()))
+}
+
+fn meter_json(meter: &QuotaMeter) -> MeterJson<'_> {
+    MeterJson {
+        broker: meter.broker.0,
+        user: meter.user.as_deref(),
+        client_id: meter.client_id.as_deref(),
+        quota: quotas::kind_name(meter.kind),
+        limit: meter.limit,
+        used: meter.used,
+        throttled: meter.is_throttled,
+        throttled_ms: meter.throttled_time.as_millis(),
+        refused_connections: meter.refused_connections,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::assert_json;
+    use quire_client::BrokerId;
+    use quire_client::quota::QuotaKind;
+    use std::time::Duration;
+
+    #[test]
+    fn json_keeps_its_fields() {
+        let mut meter = QuotaMeter::new(BrokerId(1), QuotaKind::ConsumeBytes, 2);
+        (meter.user, meter.client_id) = (Some("billing".into()), Some("client".into()));
+        (meter.used, meter.refused_connections, meter.is_throttled) = (3, 4, true);
+        meter.throttled_time = Duration::from_millis(5);
+        assert_json("quota-usage", [meter_json(&meter)]);
+    }
 }

@@ -165,3 +165,57 @@ impl<'a> From<&'a ListedTopic> for ListedJson<'a> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::{self, assert_json};
+    use quire_client::PartitionDescription;
+    use quire_protocol::{BrokerId, LeaderEpoch, Offset, PartitionIndex, TopicId};
+
+    #[test]
+    fn json_keeps_its_fields() {
+        let (id, replicas) = (TopicId([7; 16]), 3);
+        let summary = |name: &str| TopicSummary { name: name.into(), id, partitions: 2, replicas };
+        let partition = PartitionDescription {
+            partition: PartitionIndex(0),
+            leader: Some(BrokerId(1)),
+            leader_epoch: LeaderEpoch(0),
+            replicas: vec![BrokerId(1)],
+            in_sync_replicas: vec![BrokerId(1)],
+            eligible_leader_replicas: Vec::new(),
+            partition_epoch: 0,
+            adding_replicas: Vec::new(),
+            removing_replicas: Vec::new(),
+            is_recovering: false,
+            log_start: Offset(10),
+            high_watermark: Offset(14),
+            log_end: Offset(15),
+            size_bytes: 16,
+            error: None,
+            logs: Vec::new(),
+        };
+        let (overrides, config) = Default::default();
+        let description = TopicDescription {
+            name: "flights".into(),
+            id,
+            replicas,
+            partitions: vec![partition],
+            overrides,
+            config,
+        };
+        let full = ListedTopic {
+            summary: summary("flights"),
+            description: Some(description),
+            mirror: Some(fixtures::mirror()),
+            archived_bytes: Some(17),
+        };
+        let bare = ListedTopic {
+            summary: summary("__consumer_offsets"),
+            description: None,
+            mirror: None,
+            archived_bytes: None,
+        };
+        assert_json("topic-list", [&full, &bare].map(ListedJson::from));
+    }
+}

@@ -554,6 +554,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
+    use crate::fixtures::{self, assert_json};
     use quire_client::{Error, ReplicaLog};
     use quire_command::topic::partitions::offset_count_cell;
     use quire_protocol::topic_config::TopicConfig;
@@ -723,5 +724,39 @@ mod tests {
         assert_eq!(json["partitions"][0]["high_watermark"], 39_262);
         assert_eq!(json["partitions"][1]["leader"], serde_json::Value::Null);
         assert_eq!(json["config"]["sync"], "always");
+    }
+
+    #[test]
+    fn json_keeps_its_fields() {
+        let error = || Some(Error::InvalidRequest("why".into()));
+        let log = |broker, log_end, error| ReplicaLog {
+            broker: BrokerId(broker),
+            log_start: Offset(21),
+            high_watermark: Offset(22),
+            log_end: Offset(log_end),
+            size_bytes: 23,
+            error,
+        };
+        let partition = PartitionDescription {
+            in_sync_replicas: fixtures::brokers(&[1]),
+            eligible_leader_replicas: fixtures::brokers(&[2]),
+            adding_replicas: fixtures::brokers(&[3]),
+            removing_replicas: fixtures::brokers(&[6]),
+            is_recovering: true,
+            log_end: Offset(39_263),
+            error: error(),
+            logs: vec![log(1, 50, None), log(2, 24, error())],
+            ..partition(7, Some(1))
+        };
+        let config = BTreeMap::from([("sync".to_owned(), "always".to_owned())]);
+        let topic = TopicDescription { partitions: vec![partition], config, ..topic() };
+        let bare = TopicDescription { partitions: Vec::new(), ..topic.clone() };
+        let full = TopicJson {
+            mirror: Some(SummaryJson::new(&[&fixtures::mirror()])),
+            archive: Some(ArchiveJson::new(&fixtures::archive())),
+            partitioner: Some(KeyHash::Crc32.name()),
+            ..TopicJson::from(&topic)
+        };
+        assert_json("topic-describe", [full, TopicJson::from(&bare)]);
     }
 }
