@@ -21,6 +21,7 @@ pub mod user;
 mod election;
 #[cfg(test)]
 mod fixtures;
+mod json;
 mod preview;
 mod retry;
 mod secret;

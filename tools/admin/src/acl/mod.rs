@@ -17,7 +17,7 @@ use quire_command::failure::{Exit, Failure};
 use quire_command::flags::JsonArg;
 use quire_command::output::{self, Align, Palette, Table, one_line};
 use quire_command::{access_preview, advice};
-use serde::Serialize;
+use serde_json::{Value, json};
 
 use crate::preview::PreviewArgs;
 use crate::question;
@@ -206,9 +206,9 @@ fn print_permission(permission: &Permission, label: &str, json: bool) -> Result<
             .sentences()
             .iter()
             .try_for_each(|sentence| output::print(&format!("{label}{sentence}\n"))),
-        Permission::Role(acl) => output::print_json(&AclJson::from(acl)),
+        Permission::Role(acl) => output::print_json(&role_json(acl)),
         Permission::Entries(entries) => {
-            entries.iter().try_for_each(|entry| output::print_json(&EntryJson::from(entry)))
+            entries.iter().try_for_each(|entry| output::print_json(&entry_json(entry)))
         }
     }
 }
@@ -216,8 +216,8 @@ fn print_permission(permission: &Permission, label: &str, json: bool) -> Result<
 async fn list(client: &Client, args: &ListArgs) -> Result<(), Failure> {
     let permissions = permissions_for(client, args.principal.as_deref()).await?;
     if args.output.json {
-        permissions.acls.iter().try_for_each(|acl| output::print_json(&AclJson::from(acl)))?;
-        return permissions.bindings.iter().try_for_each(|entry| output::print_json(&EntryJson::from(entry)));
+        permissions.acls.iter().try_for_each(|acl| output::print_json(&role_json(acl)))?;
+        return permissions.bindings.iter().try_for_each(|entry| output::print_json(&entry_json(entry)));
     }
     let rows = permission_rows(&permissions);
     if rows.is_empty() {
@@ -240,54 +240,27 @@ async fn list(client: &Client, args: &ListArgs) -> Result<(), Failure> {
 }
 
 /// An entry in Kafka's form. It has no `topic_prefix` or `group_prefix`, so that no script mistakes it for an allowed prefix.
-#[derive(Serialize)]
-pub(crate) struct EntryJson<'a> {
-    principal: &'a str,
-    principal_type: &'a str,
-    permission: &'static str,
-    operation: &'static str,
-    resource_type: &'static str,
-    pattern_type: &'static str,
-    name: &'a str,
-    host: &'a str,
+pub(crate) fn entry_json(entry: &AclBinding) -> Value {
+    json!({
+        "principal": entry.principal,
+        "principal_type": entry.principal_type,
+        "permission": entry.permission.name(),
+        "operation": entry.operation.name(),
+        "resource_type": entry.resource_type.name(),
+        "pattern_type": entry.pattern_type.name(),
+        "name": entry.name,
+        "host": entry.host,
+    })
 }
 
-impl<'a> From<&'a AclBinding> for EntryJson<'a> {
-    fn from(entry: &'a AclBinding) -> EntryJson<'a> {
-        EntryJson {
-            principal: &entry.principal,
-            principal_type: &entry.principal_type,
-            permission: entry.permission.name(),
-            operation: entry.operation.name(),
-            resource_type: entry.resource_type.name(),
-            pattern_type: entry.pattern_type.name(),
-            name: &entry.name,
-            host: &entry.host,
-        }
-    }
-}
-
-#[derive(Serialize)]
-pub(crate) struct AclJson<'a> {
-    principal: &'a str,
-    operation: &'static str,
-    /// The topic name prefix that the permission covers; null for `join`.
-    topic_prefix: Option<&'a str>,
-    /// The group name prefix that the permission covers; null except for `join`.
-    group_prefix: Option<&'a str>,
-}
-
-impl<'a> From<&'a Acl> for AclJson<'a> {
-    fn from(acl: &'a Acl) -> AclJson<'a> {
-        let of = |is_of: bool| is_of.then_some(acl.prefix.as_str());
-        let is_join = acl.operation == AclOperation::Join;
-        AclJson {
-            principal: &acl.principal,
-            operation: operation_name(acl.operation),
-            topic_prefix: of(!is_join),
-            group_prefix: of(is_join),
-        }
-    }
+pub(crate) fn role_json(acl: &Acl) -> Value {
+    let is_join = acl.operation == AclOperation::Join;
+    json!({
+        "principal": acl.principal,
+        "operation": operation_name(acl.operation),
+        "topic_prefix": (!is_join).then_some(&acl.prefix),
+        "group_prefix": is_join.then_some(&acl.prefix),
+    })
 }
 
 #[cfg(test)]
@@ -299,13 +272,10 @@ mod tests {
     #[test]
     fn json_keeps_its_fields() {
         let role = |operation| Acl { principal: "billing".into(), operation, prefix: "bill.".into() };
-        assert_json(
-            "acl-roles",
-            [AclOperation::Consume, AclOperation::Join].map(role).iter().map(AclJson::from),
-        );
+        assert_json("acl-roles", [AclOperation::Consume, AclOperation::Join].map(role).iter().map(role_json));
 
         let entry =
             AclBinding::new("shop", Operation::Read, ResourceType::Group, "orders").with_host("192.0.2.1");
-        assert_json("acl-entries", [EntryJson::from(&entry)]);
+        assert_json("acl-entries", [entry_json(&entry)]);
     }
 }

@@ -6,6 +6,7 @@ use quire_command::output::{self, Align, Palette, Table, counted};
 use quire_command::time;
 use quire_protocol::Timestamp;
 use serde::Serialize;
+use serde_json::{Value, json};
 
 #[derive(Serialize)]
 pub(super) struct DetailsJson<'a> {
@@ -15,18 +16,6 @@ pub(super) struct DetailsJson<'a> {
     clock_offset_ms: i64,
     certificate_expires_at: i64,
     authority_expires_at: i64,
-}
-
-#[derive(Serialize)]
-pub(super) struct FindingJson<'a> {
-    reported_by: u32,
-    summary: &'a str,
-    detail: String,
-    needs_action: bool,
-    check: &'a str,
-    severity: &'static str,
-    /// The number by which an event is dismissed.
-    event: Option<u64>,
 }
 
 pub(super) fn format_details(report: &ClusterReport, palette: Palette) -> String {
@@ -85,16 +74,14 @@ impl<'a> From<&'a BrokerDetails> for DetailsJson<'a> {
     }
 }
 
-impl<'a> From<&'a Finding> for FindingJson<'a> {
-    fn from(finding: &'a Finding) -> FindingJson<'a> {
-        FindingJson {
-            reported_by: finding.reported_by.0,
-            summary: &finding.summary,
-            detail: finding_detail(finding),
-            needs_action: finding.needs_action,
-            check: &finding.check,
-            severity: finding.severity.name(),
-            event: finding.event_number,
-        }
-    }
+pub(super) fn finding_json(finding: &Finding) -> Value {
+    json!({
+        "reported_by": finding.reported_by.0,
+        "summary": finding.summary,
+        "detail": finding_detail(finding),
+        "needs_action": finding.needs_action,
+        "check": finding.check,
+        "severity": finding.severity.name(),
+        "event": finding.event_number,
+    })
 }

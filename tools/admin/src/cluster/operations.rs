@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 
 use clap::Args;
-use quire_client::mirror::TopicSelection;
-use quire_client::{BrokerStatus, Client, ClusterReport, ClusterStatus, FeatureLevel, SuspectReplica};
+use quire_client::archive::ArchiveStatus;
+use quire_client::mirror::{MirroredTopic, TopicSelection};
+use quire_client::{BrokerStatus, Client, ClusterReport, ClusterStatus, FeatureLevel, GroupPause};
 use quire_command::advice;
 use quire_command::archive;
 use quire_command::cluster::brokers::{self, StatusLine, state_name};
@@ -17,12 +18,14 @@ use quire_command::mirror::{by_source, find_read_only};
 use quire_command::output::{self, Align, Palette, Table, counted, thousands};
 use quire_protocol::{BrokerId, CollectBTree};
 use serde::Serialize;
+use serde_json::{Value, json};
 
 use super::addresses;
-use super::details::{self, DetailsJson, FindingJson};
+use super::details::{self, DetailsJson, finding_json};
 use crate::archive::ArchiveJson;
 use crate::group::PauseJson;
-use crate::mirror::{SummaryJson, format_sources};
+use crate::json::brokers_json;
+use crate::mirror::{format_sources, summary_json};
 
 /// A broker to drain.
 #[derive(Debug, Args)]
@@ -66,13 +69,15 @@ pub(super) async fn show_status(client: &Client, json: bool) -> Result<Exit, Fai
     let verdict = summarize_with_imbalance(&report, imbalance.as_deref());
     match json {
         true => {
-            let mirrors = by_source(&mirrors).values().map(|topics| SummaryJson::new(topics)).collect();
-            output::print_json(&StatusJson {
-                mirrors,
-                paused_groups: paused.iter().map(|(name, pause)| (name.as_str(), pause.into())).collect_map(),
-                archive: archive.as_ref().map(ArchiveJson::new),
-                ..StatusJson::new(&verdict, &report, imbalance)
-            })?;
+            let imbalance = imbalance.as_deref();
+            output::print_json(&status_json(
+                &verdict,
+                &report,
+                imbalance,
+                &mirrors,
+                &paused,
+                archive.as_ref(),
+            ))?;
         }
         false => {
             let palette = Palette::stdout();
@@ -224,137 +229,67 @@ fn broker_row(status: &BrokerStatus, is_silent: bool, palette: Palette) -> Vec<S
     cells
 }
 
-#[derive(Serialize)]
-struct StatusJson<'a> {
-    /// Whether no operator action is needed.
-    is_well: bool,
-    /// A one-sentence summary of the cluster's health.
-    verdict: &'a str,
-    cluster_id: &'a str,
-    /// Null while there is no controller.
-    controller: Option<u32>,
-    controller_term: u64,
-    /// The voters of the metadata quorum.
-    voters: Vec<u32>,
-    learners: Vec<u32>,
-    brokers: Vec<BrokerJson<'a>>,
-    partitions: u32,
-    under_replicated: u32,
-    offline: u32,
-    recovering: u32,
-    reassigning: u32,
-    not_on_preferred_leader: u32,
-    leader_imbalance: Option<String>,
-    suspect: u32,
-    /// The first few suspect replicas of each broker.
-    suspect_replicas: Vec<SuspectJson<'a>>,
-    /// Brokers that did not respond, so the state of their replicas is unknown.
-    not_asked: Vec<u32>,
-    findings: Vec<FindingJson<'a>>,
-    /// One entry for each source with read-only mirrors.
-    mirrors: Vec<SummaryJson>,
-    paused_groups: BTreeMap<&'a str, PauseJson>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    archive: Option<ArchiveJson>,
-    feature_level: Option<FeatureLevelJson<'a>>,
-}
-
-#[derive(Serialize)]
-struct FeatureLevelJson<'a> {
-    supported: u32,
-    required: u32,
-    oldest_rollback: Option<&'a str>,
-}
-
-#[derive(Serialize)]
-struct SuspectJson<'a> {
-    broker: u32,
-    topic: &'a str,
-    partition: u32,
-    why: &'a str,
-}
-
-#[derive(Serialize)]
-struct BrokerJson<'a> {
-    broker: u32,
-    host: &'a str,
-    port: u16,
-    rack: Option<&'a str>,
-    epoch: u64,
-    state: &'static str,
-    leads: u32,
-    preferred: u32,
-    in_sync: u32,
-    replicas: u32,
-    /// Why the broker cannot write, and to which disk. Null if it can, or did not respond.
-    cannot_write: Option<&'a str>,
-    /// The wall clock's offset from the other brokers (negative if behind). Null if the clock is correct.
-    clock_ahead_ms: Option<i64>,
-    /// Null if the broker did not respond.
-    details: Option<DetailsJson<'a>>,
-}
-
-impl<'a> StatusJson<'a> {
-    fn new(
-        verdict: &'a HealthSummary,
-        report: &'a ClusterReport,
-        leader_imbalance: Option<String>,
-    ) -> StatusJson<'a> {
-        let status = &report.status;
-        let why = |id| report.unwritable.iter().find(|it| it.broker == id).map(|it| it.why.as_str());
-        let ahead_ms = |id| report.wrong_clocks.iter().find(|it| it.broker == id).map(|it| it.ahead_ms);
-        let broker = |status: &'a BrokerStatus| BrokerJson {
-            broker: status.broker.id.0,
-            host: &status.broker.host,
-            port: status.broker.port,
-            rack: status.broker.rack.as_deref(),
-            epoch: status.epoch,
-            state: state_name(status.state),
-            leads: status.leads,
-            preferred: status.preferred,
-            in_sync: status.in_sync,
-            replicas: status.replicas,
-            cannot_write: why(status.broker.id),
-            clock_ahead_ms: ahead_ms(status.broker.id),
-            details: brokers::broker_details(report, status.broker.id).map(DetailsJson::from),
-        };
-        let numbers = |ids: &[BrokerId]| ids.iter().map(|id| id.0).collect();
-        let suspect = |suspect: &'a SuspectReplica| SuspectJson {
-            broker: suspect.broker.0,
-            topic: &suspect.topic,
-            partition: suspect.partition.0,
-            why: &suspect.why,
-        };
-        StatusJson {
-            is_well: verdict.is_well,
-            verdict: &verdict.text,
-            cluster_id: &status.cluster_id,
-            controller: status.controller.map(|id| id.0),
-            controller_term: status.controller_term,
-            voters: numbers(&status.voters),
-            learners: numbers(&status.learners),
-            brokers: status.brokers.iter().map(broker).collect(),
-            partitions: status.partitions,
-            under_replicated: status.under_replicated,
-            offline: status.offline,
-            recovering: status.recovering,
-            reassigning: status.reassigning,
-            not_on_preferred_leader: status.unbalanced,
-            leader_imbalance,
-            suspect: status.suspect_count,
-            suspect_replicas: status.suspects.iter().map(suspect).collect(),
-            not_asked: numbers(&status.unasked),
-            mirrors: Vec::new(),
-            paused_groups: BTreeMap::new(),
-            archive: None,
-            findings: report.findings.iter().map(FindingJson::from).collect(),
-            feature_level: report.feature_level.as_ref().map(|level| FeatureLevelJson {
-                supported: level.supported,
-                required: level.required,
-                oldest_rollback: level.oldest_rollback.as_deref(),
-            }),
-        }
+fn status_json(
+    verdict: &HealthSummary,
+    report: &ClusterReport,
+    leader_imbalance: Option<&str>,
+    mirrors: &[MirroredTopic],
+    paused: &BTreeMap<String, GroupPause>,
+    archive: Option<&ArchiveStatus>,
+) -> Value {
+    let status = &report.status;
+    let suspects = status.suspects.iter().map(
+        |it| json!({ "broker": it.broker.0, "topic": it.topic, "partition": it.partition.0, "why": it.why }),
+    );
+    let mut json = json!({
+        "is_well": verdict.is_well,
+        "verdict": verdict.text,
+        "cluster_id": status.cluster_id,
+        "controller": status.controller.map(|id| id.0),
+        "controller_term": status.controller_term,
+        "voters": brokers_json(&status.voters),
+        "learners": brokers_json(&status.learners),
+        "brokers": Value::from_iter(status.brokers.iter().map(|broker| broker_json(report, broker))),
+        "partitions": status.partitions,
+        "under_replicated": status.under_replicated,
+        "offline": status.offline,
+        "recovering": status.recovering,
+        "reassigning": status.reassigning,
+        "not_on_preferred_leader": status.unbalanced,
+        "leader_imbalance": leader_imbalance,
+        "suspect": status.suspect_count,
+        "suspect_replicas": Value::from_iter(suspects),
+        "not_asked": brokers_json(&status.unasked),
+        "findings": Value::from_iter(report.findings.iter().map(finding_json)),
+        "mirrors": Value::from_iter(by_source(mirrors).values().map(|topics| summary_json(topics))),
+        "paused_groups": paused.iter().map(|(name, pause)| (name.as_str(), PauseJson::from(pause))).collect_map(),
+    });
+    if let Some(archive) = archive {
+        json["archive"] = json!(ArchiveJson::new(archive));
     }
+    json["feature_level"] = report.feature_level.as_ref().map_or(Value::Null, |level| {
+        json!({ "supported": level.supported, "required": level.required, "oldest_rollback": level.oldest_rollback })
+    });
+    json
+}
+
+fn broker_json(report: &ClusterReport, status: &BrokerStatus) -> Value {
+    let id = status.broker.id;
+    json!({
+        "broker": id.0,
+        "host": status.broker.host,
+        "port": status.broker.port,
+        "rack": status.broker.rack,
+        "epoch": status.epoch,
+        "state": state_name(status.state),
+        "leads": status.leads,
+        "preferred": status.preferred,
+        "in_sync": status.in_sync,
+        "replicas": status.replicas,
+        "cannot_write": report.unwritable.iter().find(|it| it.broker == id).map(|it| &it.why),
+        "clock_ahead_ms": report.wrong_clocks.iter().find(|it| it.broker == id).map(|it| it.ahead_ms),
+        "details": brokers::broker_details(report, id).map(DetailsJson::from),
+    })
 }
 
 #[derive(Serialize)]
@@ -375,7 +310,7 @@ struct RemovedJson {
 mod tests {
     use super::*;
     use crate::fixtures::{self, assert_json};
-    use quire_client::{Broker, BrokerState, Finding, WrongClock};
+    use quire_client::{Broker, BrokerState, Finding, SuspectReplica, WrongClock};
 
     fn test_broker(id: u32, state: BrokerState, in_sync: u32) -> BrokerStatus {
         let broker = Broker { id: BrokerId(id), host: "10.0.0.1".into(), port: 9440 + id as u16, rack: None };
@@ -485,11 +420,8 @@ mod tests {
         let empty = ClusterReport::default();
         let mut verdict = summarize_with_imbalance(&empty, None);
         (verdict.text, verdict.is_well) = ("verdict".into(), true);
-        let full = StatusJson {
-            mirrors: vec![SummaryJson::new(&[&fixtures::mirror()])],
-            archive: Some(ArchiveJson::new(&fixtures::archive())),
-            ..StatusJson::new(&verdict, &report, Some("imbalance".into()))
-        };
-        assert_json("cluster-status", [full, StatusJson::new(&verdict, &empty, None)]);
+        let (mirrors, paused, archive) = ([fixtures::mirror()], BTreeMap::new(), fixtures::archive());
+        let full = status_json(&verdict, &report, Some("imbalance"), &mirrors, &paused, Some(&archive));
+        assert_json("cluster-status", [full, status_json(&verdict, &empty, None, &[], &paused, None)]);
     }
 }

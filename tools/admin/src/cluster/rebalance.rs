@@ -8,7 +8,9 @@ use quire_command::cluster::rebalance::{self, Execution};
 use quire_command::failure::Failure;
 use quire_command::flags::{JsonArg, parse_bytes};
 use quire_command::output::{self, Align, Palette, Table, thousands};
-use serde::Serialize;
+use serde_json::{Value, json};
+
+use crate::json::brokers_json;
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -44,7 +46,7 @@ pub(super) async fn run(client: &Client, args: &RebalanceArgs) -> Result<(), Fai
         false => client.admin().plan_rebalance_with_loads(&without).await?,
     };
     if args.output.json {
-        plan.iter().try_for_each(|planned| output::print_json(&MoveJson::from(planned)))?;
+        plan.iter().try_for_each(|planned| output::print_json(&move_json(planned)))?;
     } else if plan.is_empty() {
         output::print("balanced: nothing to move\n")?;
     } else {
@@ -108,24 +110,9 @@ fn format_loads(loads: &[BrokerLoad], palette: Palette) -> String {
     format!("\n{}", table.render(palette))
 }
 
-#[derive(Serialize)]
-struct MoveJson<'a> {
-    topic: &'a str,
-    partition: u32,
-    from: Vec<u32>,
-    to: Vec<u32>,
-}
-
-impl<'a> From<&'a PartitionMove> for MoveJson<'a> {
-    fn from(planned: &'a PartitionMove) -> MoveJson<'a> {
-        let numbers = |ids: &[BrokerId]| ids.iter().map(|id| id.0).collect();
-        MoveJson {
-            topic: &planned.topic,
-            partition: planned.partition.0,
-            from: numbers(&planned.from),
-            to: numbers(&planned.to),
-        }
-    }
+fn move_json(planned: &PartitionMove) -> Value {
+    let (from, to) = (brokers_json(&planned.from), brokers_json(&planned.to));
+    json!({ "topic": planned.topic, "partition": planned.partition.0, "from": from, "to": to })
 }
 
 #[cfg(test)]
@@ -155,6 +142,6 @@ mod tests {
     fn json_keeps_its_fields() {
         let (from, to) = (brokers(&[1, 2]), brokers(&[4, 1]));
         let planned = PartitionMove { topic: "flights".into(), partition: PartitionIndex(3), from, to };
-        assert_json("cluster-rebalance", [MoveJson::from(&planned)]);
+        assert_json("cluster-rebalance", [move_json(&planned)]);
     }
 }

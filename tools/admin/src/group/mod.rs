@@ -26,6 +26,7 @@ use quire_command::group::{compacted_topics, snapshot, state_name, stuck};
 use quire_command::output::{self, Align, Palette, Table, thousands};
 use quire_protocol::CollectBTree;
 use serde::Serialize;
+use serde_json::{Value, json};
 use tokio::time::{Instant, timeout_at};
 
 use crate::retry::retry_until_complete;
@@ -119,7 +120,7 @@ async fn list(client: &Client, json: bool) -> Result<(), Failure> {
     let with_losses = with_losses.ok().and_then(Result::ok).unwrap_or_default();
     match json {
         true => groups.groups.iter().try_for_each(|group| {
-            output::print_json(&SummaryJson::new(group, &share_groups, paused.get(&group.name), &with_losses))
+            output::print_json(&summary_json(group, &share_groups, paused.get(&group.name), &with_losses))
         })?,
         false => print_list(&groups, &share_groups, &paused, &with_losses)?,
     }
@@ -228,7 +229,7 @@ async fn explain_group(client: &Client, args: &ExplainArgs) -> Result<(), Failur
     let mut findings = explain::explain(&earlier, &now);
     findings.extend(stuck::find_records(client, &now).await);
     if args.output.json {
-        return output::print_json(&ExplanationJson::new(&now, &findings));
+        return output::print_json(&explanation_json(&now, &findings));
     }
     output::print(&format_findings(&now, &findings, Palette::stdout()))
 }
@@ -251,18 +252,6 @@ fn format_findings(snapshot: &Snapshot, findings: &[Finding], palette: Palette) 
 }
 
 #[derive(Serialize)]
-struct SummaryJson<'a> {
-    name: &'a str,
-    state: &'static str,
-    generation: u32,
-    members: u32,
-    topics: &'a [String],
-    r#type: &'static str,
-    paused: Option<PauseJson>,
-    has_losses: bool,
-}
-
-#[derive(Serialize)]
 pub(crate) struct PauseJson {
     by: String,
     at_ms: i64,
@@ -274,53 +263,29 @@ impl From<&GroupPause> for PauseJson {
     }
 }
 
-impl<'a> SummaryJson<'a> {
-    fn new(
-        group: &'a GroupSummary,
-        share_groups: &BTreeSet<String>,
-        pause: Option<&GroupPause>,
-        with_losses: &BTreeSet<String>,
-    ) -> SummaryJson<'a> {
-        SummaryJson {
-            name: &group.name,
-            state: state_name(group.state),
-            generation: group.generation,
-            members: group.members,
-            topics: &group.topics,
-            r#type: type_name(group, share_groups),
-            paused: pause.map(PauseJson::from),
-            has_losses: with_losses.contains(&group.name),
-        }
-    }
+fn summary_json(
+    group: &GroupSummary,
+    share_groups: &BTreeSet<String>,
+    pause: Option<&GroupPause>,
+    with_losses: &BTreeSet<String>,
+) -> Value {
+    json!({
+        "name": group.name,
+        "state": state_name(group.state),
+        "generation": group.generation,
+        "members": group.members,
+        "topics": group.topics,
+        "type": type_name(group, share_groups),
+        "paused": pause.map(PauseJson::from),
+        "has_losses": with_losses.contains(&group.name),
+    })
 }
 
-#[derive(Serialize)]
-struct ExplanationJson<'a> {
-    name: &'a str,
-    state: &'static str,
-    findings: Vec<FindingJson<'a>>,
-}
-
-#[derive(Serialize)]
-struct FindingJson<'a> {
-    weight: &'static str,
-    what: &'a str,
-    todo: &'a str,
-}
-
-impl<'a> ExplanationJson<'a> {
-    fn new(snapshot: &'a Snapshot, findings: &'a [Finding]) -> ExplanationJson<'a> {
-        let finding = |finding: &'a Finding| FindingJson {
-            weight: finding.weight.name(),
-            what: &finding.what,
-            todo: &finding.todo,
-        };
-        ExplanationJson {
-            name: &snapshot.group.summary.name,
-            state: state_name(snapshot.group.summary.state),
-            findings: findings.iter().map(finding).collect(),
-        }
-    }
+fn explanation_json(snapshot: &Snapshot, findings: &[Finding]) -> Value {
+    let group = &snapshot.group.summary;
+    let findings =
+        findings.iter().map(|it| json!({ "weight": it.weight.name(), "what": it.what, "todo": it.todo }));
+    json!({ "name": group.name, "state": state_name(group.state), "findings": Value::from_iter(findings) })
 }
 
 #[cfg(test)]
@@ -338,11 +303,11 @@ mod tests {
         let (summary, none) = (&snapshot.group.summary, BTreeSet::new());
         let named = [summary.name.clone()].collect_set();
         let summaries =
-            [SummaryJson::new(summary, &named, None, &none), SummaryJson::new(summary, &none, None, &named)];
+            [summary_json(summary, &named, None, &none), summary_json(summary, &none, None, &named)];
         assert_json("group-list", summaries);
 
         let mut finding = explain::explain(&snapshot, &snapshot).remove(0);
         (finding.weight, finding.what, finding.todo) = (Severity::Slow, "what".into(), "todo".into());
-        assert_json("group-explain", [ExplanationJson::new(&snapshot, &[finding])]);
+        assert_json("group-explain", [explanation_json(&snapshot, &[finding])]);
     }
 }

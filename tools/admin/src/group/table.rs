@@ -13,9 +13,11 @@ use quire_command::group::{offset_problem, state_name, total_lag};
 use quire_command::output::{self, Align, Palette, Table, counted, thousands};
 use quire_command::time;
 use quire_protocol::CollectBTree;
-use serde::Serialize;
+use serde_json::{Value, json};
 
+use super::PauseJson;
 use super::dismiss::LossJson;
+use crate::json::millis;
 
 /// `billing   stable   generation 7   coordinator broker 2   sticky   protocol native`
 pub(super) fn format_headline(snapshot: &Snapshot, palette: Palette) -> String {
@@ -175,172 +177,93 @@ fn format_coarse_duration(time: Duration) -> String {
     }
 }
 
-#[derive(Serialize)]
-pub(super) struct GroupJson {
-    name: String,
-    state: &'static str,
-    paused: Option<super::PauseJson>,
-    generation: u32,
-    coordinator: u32,
-    assignor: String,
-    protocol: String,
-    since_ms: Option<u64>,
-    /// Null if offsets are kept as long as their topics.
-    offsets_retention_ms: Option<u64>,
-    members: Vec<MemberJson>,
-    partitions: Vec<PartitionJson>,
-    /// Null if the group has neither offsets nor members: then its topics are not known.
-    lag: Option<u64>,
-    behind_ms: Option<u64>,
-    losses: Vec<LossJson>,
-}
-
-#[derive(Serialize)]
-struct MemberJson {
-    id: String,
-    instance_id: Option<String>,
-    rack: Option<String>,
-    client: String,
-    host: String,
-    generation: i32,
-    protocol: String,
-    pattern: Option<String>,
-    topics: Vec<String>,
-    assigned: Vec<MemberPartitionJson>,
-    revoking: Vec<MemberPartitionJson>,
-    silent_ms: Option<u64>,
-    session_timeout_ms: u64,
-    away: bool,
-}
-
-#[derive(Serialize)]
-struct MemberPartitionJson {
-    topic: String,
-    partition: u32,
-}
-
-#[derive(Serialize)]
-struct PartitionJson {
-    topic: String,
-    partition: u32,
-    member: Option<String>,
-    committed: Option<u64>,
-    committed_at: Option<i64>,
-    log_start: Option<u64>,
-    end: Option<u64>,
-    lag: Option<u64>,
-    behind_ms: Option<u64>,
-    retention_in_ms: Option<u64>,
-    lost: Option<u64>,
-    error: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    share: Option<ShareJson>,
-}
-
-#[derive(Serialize)]
-struct ShareJson {
-    acquired: Option<u64>,
-    finished: u64,
-    rejected: u64,
-    given_up: u64,
-    at_lock_limit: bool,
-    oldest: Option<HeldJson>,
-    dead_letter_error: Option<String>,
-}
-
-#[derive(Serialize)]
-struct HeldJson {
-    offset: u64,
-    member: String,
-    held_ms: u64,
-    deliveries: u32,
-}
-
-pub(super) fn to_json(snapshot: &Snapshot) -> GroupJson {
+pub(super) fn to_json(snapshot: &Snapshot) -> Value {
     let group = &snapshot.group;
     let logs = || snapshot.progress.iter().filter_map(|progress| progress.log.as_ref().ok());
-    GroupJson {
-        name: group.summary.name.clone(),
-        state: state_name(group.summary.state),
-        paused: snapshot.pause.as_ref().map(Into::into),
-        generation: group.summary.generation,
-        coordinator: group.coordinator.0,
-        assignor: group.assignor.clone(),
-        protocol: group.protocol.clone(),
-        since_ms: group.since.map(millis),
-        offsets_retention_ms: snapshot.offsets_retention.map(millis),
-        members: group.members.iter().map(|member| member_json(snapshot, member)).collect(),
-        partitions: snapshot.all_partitions().map(|progress| partition_json(snapshot, progress)).collect(),
-        lag: (!snapshot.progress.is_empty()).then(|| logs().map(|log| log.lag).sum()),
-        behind_ms: logs().filter_map(|log| log.behind).max().map(millis),
-        losses: snapshot.losses.iter().map(LossJson::from).collect(),
-    }
+    // The topics of a group with neither offsets nor members are not known.
+    let lag = (!snapshot.progress.is_empty()).then(|| logs().map(|log| log.lag).sum::<u64>());
+    json!({
+        "name": group.summary.name,
+        "state": state_name(group.summary.state),
+        "paused": snapshot.pause.as_ref().map(PauseJson::from),
+        "generation": group.summary.generation,
+        "coordinator": group.coordinator.0,
+        "assignor": group.assignor,
+        "protocol": group.protocol,
+        "since_ms": group.since.map(millis),
+        "offsets_retention_ms": snapshot.offsets_retention.map(millis),
+        "members": Value::from_iter(group.members.iter().map(|member| member_json(snapshot, member))),
+        "partitions": Value::from_iter(snapshot.all_partitions().map(|it| partition_json(snapshot, it))),
+        "lag": lag,
+        "behind_ms": logs().filter_map(|log| log.behind).max().map(millis),
+        "losses": Vec::from_iter(snapshot.losses.iter().map(LossJson::from)),
+    })
 }
 
-fn member_json(snapshot: &Snapshot, member: &quire_client::GroupMember) -> MemberJson {
+fn member_json(snapshot: &Snapshot, member: &quire_client::GroupMember) -> Value {
     let partitions = |partitions: &[MemberPartition]| {
-        let json = |partition: &MemberPartition| MemberPartitionJson {
-            topic: partition.topic.clone(),
-            partition: partition.id.partition.0,
-        };
-        partitions.iter().map(json).collect()
+        Value::from_iter(
+            partitions.iter().map(|it| json!({ "topic": it.topic, "partition": it.id.partition.0 })),
+        )
     };
-    MemberJson {
-        id: member.id.clone(),
-        instance_id: member.instance_id.clone(),
-        rack: member.rack.clone(),
-        client: member.client_name.clone(),
-        host: member.host.clone(),
-        generation: member.epoch,
-        protocol: snapshot.protocol_of(member).to_owned(),
-        pattern: snapshot.pattern_of(member).map(str::to_owned),
-        topics: member.topics.clone(),
-        assigned: partitions(&member.assigned),
-        revoking: partitions(&member.revoking),
-        silent_ms: member.silent_for.map(millis),
-        session_timeout_ms: millis(member.session_timeout),
-        away: member.is_away,
-    }
+    json!({
+        "id": member.id,
+        "instance_id": member.instance_id,
+        "rack": member.rack,
+        "client": member.client_name,
+        "host": member.host,
+        "generation": member.epoch,
+        "protocol": snapshot.protocol_of(member),
+        "pattern": snapshot.pattern_of(member),
+        "topics": member.topics,
+        "assigned": partitions(&member.assigned),
+        "revoking": partitions(&member.revoking),
+        "silent_ms": member.silent_for.map(millis),
+        "session_timeout_ms": millis(member.session_timeout),
+        "away": member.is_away,
+    })
 }
 
-fn partition_json(snapshot: &Snapshot, progress: &GroupProgress) -> PartitionJson {
+fn partition_json(snapshot: &Snapshot, progress: &GroupProgress) -> Value {
     let log = progress.log.as_ref().ok();
-    PartitionJson {
-        topic: progress.topic.clone(),
-        partition: progress.id.partition.0,
-        member: progress.member.and_then(|index| Some(snapshot.group.members.get(index)?.id.clone())),
-        committed: progress.committed.map(|offset| offset.0),
-        committed_at: progress.committed_at.map(|at| at.0),
-        log_start: log.map(|log| log.log_start.0),
-        end: log.map(|log| log.end.0),
-        lag: log.map(|log| log.lag),
-        behind_ms: log.and_then(|log| log.behind).map(millis),
-        retention_in_ms: log.and_then(|log| log.retention_in).map(millis),
-        lost: log.map(|log| log.lost),
-        error: progress.log.as_ref().err().map(ToString::to_string),
-        share: snapshot.in_flight(progress).cloned().map(share_json),
+    let mut json = json!({
+        "topic": progress.topic,
+        "partition": progress.id.partition.0,
+        "member": progress.member.and_then(|index| snapshot.group.members.get(index)).map(|member| &member.id),
+        "committed": progress.committed.map(|offset| offset.0),
+        "committed_at": progress.committed_at.map(|at| at.0),
+        "log_start": log.map(|log| log.log_start.0),
+        "end": log.map(|log| log.end.0),
+        "lag": log.map(|log| log.lag),
+        "behind_ms": log.and_then(|log| log.behind).map(millis),
+        "retention_in_ms": log.and_then(|log| log.retention_in).map(millis),
+        "lost": log.map(|log| log.lost),
+        "error": progress.log.as_ref().err().map(ToString::to_string),
+    });
+    if let Some(in_flight) = snapshot.in_flight(progress) {
+        json["share"] = share_json(in_flight);
     }
+    json
 }
 
-fn share_json(in_flight: ShareProgress) -> ShareJson {
-    ShareJson {
-        acquired: in_flight.acquired,
-        finished: in_flight.finished,
-        rejected: in_flight.rejected,
-        given_up: in_flight.given_up,
-        at_lock_limit: in_flight.is_at_lock_limit,
-        oldest: in_flight.oldest.map(|held| HeldJson {
-            offset: held.offset.0,
-            member: held.member,
-            held_ms: millis(held.held_for),
-            deliveries: held.deliveries,
-        }),
-        dead_letter_error: in_flight.dead_letter_error,
-    }
-}
-
-fn millis(time: Duration) -> u64 {
-    time.as_millis() as u64
+fn share_json(in_flight: &ShareProgress) -> Value {
+    let oldest = in_flight.oldest.as_ref().map(|held| {
+        json!({
+            "offset": held.offset.0,
+            "member": held.member,
+            "held_ms": millis(held.held_for),
+            "deliveries": held.deliveries,
+        })
+    });
+    json!({
+        "acquired": in_flight.acquired,
+        "finished": in_flight.finished,
+        "rejected": in_flight.rejected,
+        "given_up": in_flight.given_up,
+        "at_lock_limit": in_flight.is_at_lock_limit,
+        "oldest": oldest,
+        "dead_letter_error": in_flight.dead_letter_error,
+    })
 }
 
 #[cfg(test)]
@@ -367,8 +290,8 @@ mod tests {
         assert!(page.contains("0 members   lag unknown: it has committed nothing"), "{page}");
         assert!(!page.contains("waiting record"), "{page}");
         assert!(page.ends_with(" → quire group explain 'sp ace'\n"), "{page}");
-        let json = serde_json::to_value(to_json(&nothing)).expect("it serialises");
-        assert_eq!((&json["lag"], &json["behind_ms"]), (&serde_json::Value::Null, &serde_json::Value::Null));
+        let json = to_json(&nothing);
+        assert_eq!((&json["lag"], &json["behind_ms"]), (&Value::Null, &Value::Null));
     }
 
     #[test]

@@ -1,7 +1,5 @@
 //! Mirrors as JSON.
 
-use std::time::Duration;
-
 use quire_client::mirror::{MirrorState, MirroredPartition, MirroredTopic};
 use quire_command::failure::Failure;
 use quire_command::mirror::{CopyState, CopySummary, failover_loss};
@@ -9,17 +7,21 @@ use quire_command::output;
 use serde::Serialize;
 use serde_json::{Value, json};
 
+use crate::json::millis;
+
 /// The figures of one topic, or of all topics of one source.
-#[derive(Serialize)]
-pub(crate) struct SummaryJson {
-    source: String,
-    caught_up: bool,
-    halted: u64,
-    lag_records: Option<u64>,
-    lag_ms: Option<u64>,
-    time_left_ms: Option<u64>,
-    offsets_age_ms: Option<u64>,
-    failover_loss_ms: Option<u64>,
+pub(crate) fn summary_json(topics: &[&MirroredTopic]) -> Value {
+    let summary = CopySummary::of(topics.iter().copied());
+    json!({
+        "source": topics.first().map_or("", |topic| &topic.source),
+        "caught_up": summary.state <= CopyState::CaughtUp,
+        "halted": summary.halted,
+        "lag_records": summary.lag_records,
+        "lag_ms": summary.lag.map(millis),
+        "time_left_ms": summary.time_left.map(millis),
+        "offsets_age_ms": topics.iter().filter_map(|topic| topic.group_offsets_age).max().map(millis),
+        "failover_loss_ms": failover_loss(topics.iter().copied()).map(millis),
+    })
 }
 
 #[derive(Serialize)]
@@ -29,27 +31,11 @@ struct MirrorJson<'a> {
     forced: bool,
     followed: bool,
     #[serde(flatten)]
-    summary: SummaryJson,
+    summary: Value,
     restore_point_ms: Option<i64>,
     offsets_error: Option<&'a str>,
     warnings: Vec<&'a String>,
     partitions: Vec<Value>,
-}
-
-impl SummaryJson {
-    pub(crate) fn new(topics: &[&MirroredTopic]) -> SummaryJson {
-        let summary = CopySummary::of(topics.iter().copied());
-        SummaryJson {
-            source: topics.first().map(|topic| topic.source.clone()).unwrap_or_default(),
-            caught_up: summary.state <= CopyState::CaughtUp,
-            halted: summary.halted,
-            lag_records: summary.lag_records,
-            lag_ms: millis(summary.lag),
-            time_left_ms: millis(summary.time_left),
-            offsets_age_ms: millis(topics.iter().filter_map(|topic| topic.group_offsets_age).max()),
-            failover_loss_ms: millis(failover_loss(topics.iter().copied())),
-        }
-    }
 }
 
 pub(super) fn print_topic(topic: &MirroredTopic, warnings: &[String]) -> Result<(), Failure> {
@@ -63,7 +49,7 @@ pub(super) fn print_topic(topic: &MirroredTopic, warnings: &[String]) -> Result<
         },
         forced: topic.is_forced,
         followed: topic.is_followed,
-        summary: SummaryJson::new(&[topic]),
+        summary: summary_json(&[topic]),
         restore_point_ms: topic.restore_point.as_ref().and_then(|point| point.time).map(|time| time.0),
         offsets_error: topic.group_offsets_error.as_deref(),
         warnings: topic.warning.iter().chain(&topic.source_warnings).chain(warnings).collect(),
@@ -81,7 +67,7 @@ fn partition_json(partition: &MirroredPartition) -> Value {
         "copied_to": partition.copied_to.map(|it| it.0),
         "source_end": partition.source_end.map(|it| it.0),
         "lag_records": partition.lag_records(),
-        "lag_ms": millis(partition.lag),
+        "lag_ms": partition.lag.map(millis),
         "halt": partition.halt.as_ref().map(|it| json!({ "kind": it.kind, "offset": it.offset.0, "message": it.message })),
         "error": partition.error,
         "warning": partition.warning,
@@ -90,8 +76,4 @@ fn partition_json(partition: &MirroredPartition) -> Value {
         "dropped": partition.dropped.as_ref().map(|it| json!({ "from": it.start.0, "to": it.end.0 })),
         "aborted_transactions": Vec::from_iter(aborted),
     })
-}
-
-fn millis(time: Option<Duration>) -> Option<u64> {
-    time.map(|time| time.as_millis() as u64)
 }

@@ -18,7 +18,7 @@ use quire_command::failure::{Exit, Failure};
 use quire_command::output::{Palette, one_line, thousands};
 use quire_command::{connect, output};
 
-pub(crate) use json::SummaryJson;
+pub(crate) use json::summary_json;
 pub(crate) use status::format_sources;
 
 /// The most lines of one list that are shown without `-v`.

@@ -6,20 +6,9 @@ use quire_command::advice;
 use quire_command::cluster::quotas;
 use quire_command::failure::Failure;
 use quire_command::output::{self, Align, Palette, Table};
-use serde::Serialize;
+use serde_json::{Value, json};
 
-#[derive(Serialize)]
-struct MeterJson<'a> {
-    broker: u32,
-    user: Option<&'a str>,
-    client_id: Option<&'a str>,
-    quota: &'static str,
-    limit: u64,
-    used: u64,
-    throttled: bool,
-    throttled_ms: u128,
-    refused_connections: u64,
-}
+use crate::json::millis;
 
 pub(super) async fn run(client: &Client, json: bool) -> Result<(), Failure> {
     let usage = client.admin().quota_usage().await?;
@@ -53,18 +42,18 @@ pub(super) async fn run(client: &Client, json: bool) -> Result<(), Failure> {
     output::print(&table.render(Palette::stdout()))
 }
 
-fn meter_json(meter: &QuotaMeter) -> MeterJson<'_> {
-    MeterJson {
-        broker: meter.broker.0,
-        user: meter.user.as_deref(),
-        client_id: meter.client_id.as_deref(),
-        quota: quotas::kind_name(meter.kind),
-        limit: meter.limit,
-        used: meter.used,
-        throttled: meter.is_throttled,
-        throttled_ms: meter.throttled_time.as_millis(),
-        refused_connections: meter.refused_connections,
-    }
+fn meter_json(meter: &QuotaMeter) -> Value {
+    json!({
+        "broker": meter.broker.0,
+        "user": meter.user,
+        "client_id": meter.client_id,
+        "quota": quotas::kind_name(meter.kind),
+        "limit": meter.limit,
+        "used": meter.used,
+        "throttled": meter.is_throttled,
+        "throttled_ms": millis(meter.throttled_time),
+        "refused_connections": meter.refused_connections,
+    })
 }
 
 #[cfg(test)]

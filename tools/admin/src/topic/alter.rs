@@ -12,7 +12,7 @@ use quire_command::topic::settings::{check_value, format_value, key_index_warnin
 use quire_command::{archive, connect};
 use quire_protocol::topic_config::archive as archive_config;
 
-use super::{TopicJson, format_headline, parse_key_value};
+use super::{format_headline, parse_key_value, topic_json};
 use crate::question;
 use crate::retry::retry_if_outcome_unknown;
 
@@ -74,7 +74,7 @@ pub(super) async fn run(client: &Client, args: &AlterArgs) -> Result<(), Failure
         archive::warn_if_off(&client.admin(), &altered, true).await;
     }
     if args.output.json {
-        return output::print_json(&TopicJson::from(&altered));
+        return output::print_json(&topic_json(&altered));
     }
     output::print(&format!("altered {}\n", format_headline(&altered, Palette::stdout())))
 }

@@ -14,10 +14,10 @@ use quire_command::mirror::{CopySummary, find_read_only};
 use quire_command::output::{self, Align, Palette, Table, counted, thousands};
 use quire_command::topic::partitions::{is_count_known, offset_count_cell, total_offsets};
 use quire_protocol::{CollectBTree, is_internal_topic};
-use serde::Serialize;
+use serde_json::{Value, json};
 use tokio::time::{Instant, timeout_at};
 
-use crate::mirror::SummaryJson;
+use crate::mirror::summary_json;
 
 const DESCRIBES_AT_ONCE: usize = 32;
 /// The time limit for describing all topics. Figures that arrive later are omitted.
@@ -85,7 +85,7 @@ pub(super) async fn run(client: &Client, args: &ListArgs) -> Result<(), Failure>
             archived.get(&topic.summary.name).map(|it| ArchiveTotals::of(&it.partitions).bytes);
     }
     if args.output.json {
-        return topics.iter().try_for_each(|topic| output::print_json(&ListedJson::from(topic)));
+        return topics.iter().try_for_each(|topic| output::print_json(&listed_json(topic)));
     }
     if topics.is_empty() {
         output::note(&format!("no topics yet   next: {}", advice!("topic create NAME --partitions 8")));
@@ -135,35 +135,23 @@ fn build_table(topics: &[ListedTopic]) -> Table {
     }
 }
 
-#[derive(Serialize)]
-struct ListedJson<'a> {
-    name: &'a str,
-    id: String,
-    partitions: u32,
-    replicas: u32,
-    internal: bool,
-    records: Option<u64>,
-    size_bytes: Option<u64>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    archived_bytes: Option<u64>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    mirror: Option<SummaryJson>,
-}
-
-impl<'a> From<&'a ListedTopic> for ListedJson<'a> {
-    fn from(topic: &'a ListedTopic) -> ListedJson<'a> {
-        ListedJson {
-            name: &topic.summary.name,
-            id: topic.summary.id.to_string(),
-            partitions: topic.summary.partitions,
-            replicas: topic.summary.replicas,
-            internal: topic.is_internal(),
-            records: topic.full_description().map(total_offsets),
-            size_bytes: topic.size_bytes(),
-            archived_bytes: topic.archived_bytes,
-            mirror: topic.mirror.as_ref().map(|it| SummaryJson::new(&[it])),
-        }
+fn listed_json(topic: &ListedTopic) -> Value {
+    let mut json = json!({
+        "name": topic.summary.name,
+        "id": topic.summary.id.to_string(),
+        "partitions": topic.summary.partitions,
+        "replicas": topic.summary.replicas,
+        "internal": topic.is_internal(),
+        "records": topic.full_description().map(total_offsets),
+        "size_bytes": topic.size_bytes(),
+    });
+    if let Some(bytes) = topic.archived_bytes {
+        json["archived_bytes"] = bytes.into();
     }
+    if let Some(mirror) = &topic.mirror {
+        json["mirror"] = summary_json(&[mirror]);
+    }
+    json
 }
 
 #[cfg(test)]
@@ -216,6 +204,6 @@ mod tests {
             mirror: None,
             archived_bytes: None,
         };
-        assert_json("topic-list", [&full, &bare].map(ListedJson::from));
+        assert_json("topic-list", [&full, &bare].map(listed_json));
     }
 }

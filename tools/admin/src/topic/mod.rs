@@ -6,9 +6,9 @@ mod list;
 mod trim;
 mod undelete;
 
-use std::collections::BTreeMap;
-
 use clap::{Args, Subcommand};
+use quire_client::archive::ArchiveStatus;
+use quire_client::mirror::MirroredTopic;
 use quire_client::{Client, ErrorCode, KeyHash, NewTopic, PartitionDescription, TopicDescription};
 use quire_command::CommandFuture;
 use quire_command::advice;
@@ -33,10 +33,12 @@ use quire_protocol::topic_config::archive as archive_config;
 use quire_protocol::topic_config::kafka::REQUESTED;
 use quire_protocol::{BrokerId, PartitionIndex};
 use serde::Serialize;
+use serde_json::{Value, json};
 
 use crate::archive::ArchiveJson;
 use crate::election::{Election, ElectionJson};
-use crate::mirror::{SummaryJson, format_warnings};
+use crate::json::brokers_json;
+use crate::mirror::{format_warnings, summary_json};
 use crate::question;
 use crate::retry::{is_outcome_unknown, retry_if_outcome_unknown};
 
@@ -198,7 +200,7 @@ async fn create_one(client: &Client, args: &CreateArgs, name: &str) -> Result<()
     };
     archive::warn_if_off(&client.admin(), &created, !args.dry_run).await;
     if args.output.json {
-        return output::print_json(&TopicJson::from(&created));
+        return output::print_json(&topic_json(&created));
     }
     let verb = if args.dry_run { "could create" } else { "created" };
     output::print(&format!("{verb} {}\n", format_headline(&created, Palette::stdout())))
@@ -211,7 +213,7 @@ async fn report_existing(client: &Client, args: &CreateArgs, name: &str) -> Resu
         output::note(&format!("{name} stays as it is: {difference}"));
     }
     match args.output.json {
-        true => output::print_json(&TopicJson::from(&topic)),
+        true => output::print_json(&topic_json(&topic)),
         false => output::print(&format!("there is {}\n", format_headline(&topic, Palette::stdout()))),
     }
 }
@@ -243,15 +245,8 @@ async fn describe(client: &Client, args: &DescribeArgs) -> Result<(), Failure> {
             tokio::join!(archive::find_topic(&admin, &topic), client.describe_partitioner(name));
         let keys = keys.ok();
         if args.output.json {
-            let mirror = mirror.map(|it| SummaryJson::new(&[&it]));
-            output::print_json(&TopicJson {
-                mirror,
-                archive: archive.as_ref().map(ArchiveJson::new),
-                partitioner: keys
-                    .and_then(|it| it.hash().filter(|_| it.has_keys()).or(it.configured_hash()))
-                    .map(KeyHash::name),
-                ..TopicJson::from(&topic)
-            })?;
+            let hash = keys.and_then(|it| it.hash().filter(|_| it.has_keys()).or(it.configured_hash()));
+            output::print_json(&description_json(&topic, mirror.as_ref(), archive.as_ref(), hash))?;
             continue;
         }
         let gap = if index == 0 { "" } else { "\n" };
@@ -288,7 +283,7 @@ async fn reassign(client: &Client, args: &ReassignArgs) -> Result<(), Failure> {
     let reassigned = client.admin().reassign(&args.topic, PartitionIndex(args.partition), replicas).await;
     let partition = reassigned.map_err(|error| connect::topic_failure(&args.topic, error))?;
     if args.output.json {
-        return output::print_json(&PartitionJson::from(&partition));
+        return output::print_json(&partition_json(&partition));
     }
     let (topic, index) = (&args.topic, args.partition);
     if partition.adding_replicas.is_empty() && partition.removing_replicas.is_empty() {
@@ -448,109 +443,71 @@ struct ElectedJson<'a> {
     election: Option<ElectionJson<'a>>,
 }
 
-#[derive(Serialize)]
-struct TopicJson<'a> {
-    name: &'a str,
-    id: String,
-    replicas: u32,
-    overrides: &'a BTreeMap<String, String>,
-    config: &'a BTreeMap<String, String>,
-    partitions: Vec<PartitionJson>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    mirror: Option<SummaryJson>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    archive: Option<ArchiveJson>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    partitioner: Option<&'static str>,
+fn topic_json(topic: &TopicDescription) -> Value {
+    json!({
+        "name": topic.name,
+        "id": topic.id.to_string(),
+        "replicas": topic.replicas,
+        "overrides": topic.overrides,
+        "config": topic.config,
+        "partitions": Value::from_iter(topic.partitions.iter().map(partition_json)),
+    })
 }
 
-#[derive(Serialize)]
-struct PartitionJson {
-    partition: u32,
-    leader: Option<u32>,
-    leader_epoch: u32,
-    replicas: Vec<u32>,
-    in_sync_replicas: Vec<u32>,
-    eligible_leader_replicas: Vec<u32>,
-    partition_epoch: u32,
-    adding_replicas: Vec<u32>,
-    removing_replicas: Vec<u32>,
-    recovering: bool,
-    log_start: u64,
-    high_watermark: u64,
-    log_end: u64,
-    size_bytes: u64,
-    error: Option<String>,
-    /// One entry per replica whose broker responded.
-    logs: Vec<LogJson>,
-}
-
-#[derive(Serialize)]
-struct LogJson {
-    broker: u32,
-    log_start: u64,
-    high_watermark: u64,
-    log_end: u64,
-    /// The replica's lag behind the leader in records. Null if the leader did not respond.
-    behind: Option<u64>,
-    size_bytes: u64,
-    error: Option<String>,
-}
-
-impl<'a> From<&'a TopicDescription> for TopicJson<'a> {
-    fn from(topic: &'a TopicDescription) -> TopicJson<'a> {
-        TopicJson {
-            name: &topic.name,
-            id: topic.id.to_string(),
-            replicas: topic.replicas,
-            overrides: &topic.overrides,
-            config: &topic.config,
-            partitions: topic.partitions.iter().map(PartitionJson::from).collect(),
-            mirror: None,
-            archive: None,
-            partitioner: None,
-        }
+fn description_json(
+    topic: &TopicDescription,
+    mirror: Option<&MirroredTopic>,
+    archive: Option<&ArchiveStatus>,
+    partitioner: Option<KeyHash>,
+) -> Value {
+    let mut json = topic_json(topic);
+    if let Some(mirror) = mirror {
+        json["mirror"] = summary_json(&[mirror]);
     }
+    if let Some(archive) = archive {
+        json["archive"] = json!(ArchiveJson::new(archive));
+    }
+    if let Some(hash) = partitioner {
+        json["partitioner"] = hash.name().into();
+    }
+    json
 }
 
-impl From<&PartitionDescription> for PartitionJson {
-    fn from(partition: &PartitionDescription) -> PartitionJson {
-        let numbers = |brokers: &[quire_protocol::BrokerId]| brokers.iter().map(|broker| broker.0).collect();
-        PartitionJson {
-            partition: partition.partition.0,
-            leader: partition.leader.map(|leader| leader.0),
-            leader_epoch: partition.leader_epoch.0,
-            replicas: numbers(&partition.replicas),
-            in_sync_replicas: numbers(&partition.in_sync_replicas),
-            eligible_leader_replicas: numbers(&partition.eligible_leader_replicas),
-            partition_epoch: partition.partition_epoch,
-            adding_replicas: numbers(&partition.adding_replicas),
-            removing_replicas: numbers(&partition.removing_replicas),
-            recovering: partition.is_recovering,
-            log_start: partition.log_start.0,
-            high_watermark: partition.high_watermark.0,
-            log_end: partition.log_end.0,
-            size_bytes: partition.size_bytes,
-            error: partition.error.as_ref().map(ToString::to_string),
-            logs: partition
-                .logs
-                .iter()
-                .map(|log| LogJson {
-                    broker: log.broker.0,
-                    log_start: log.log_start.0,
-                    high_watermark: log.high_watermark.0,
-                    log_end: log.log_end.0,
-                    behind: partition.behind(log.broker),
-                    size_bytes: log.size_bytes,
-                    error: log.error.as_ref().map(ToString::to_string),
-                })
-                .collect(),
-        }
-    }
+fn partition_json(partition: &PartitionDescription) -> Value {
+    let logs = partition.logs.iter().map(|log| {
+        json!({
+            "broker": log.broker.0,
+            "log_start": log.log_start.0,
+            "high_watermark": log.high_watermark.0,
+            "log_end": log.log_end.0,
+            "behind": partition.behind(log.broker),
+            "size_bytes": log.size_bytes,
+            "error": log.error.as_ref().map(ToString::to_string),
+        })
+    });
+    json!({
+        "partition": partition.partition.0,
+        "leader": partition.leader.map(|leader| leader.0),
+        "leader_epoch": partition.leader_epoch.0,
+        "replicas": brokers_json(&partition.replicas),
+        "in_sync_replicas": brokers_json(&partition.in_sync_replicas),
+        "eligible_leader_replicas": brokers_json(&partition.eligible_leader_replicas),
+        "partition_epoch": partition.partition_epoch,
+        "adding_replicas": brokers_json(&partition.adding_replicas),
+        "removing_replicas": brokers_json(&partition.removing_replicas),
+        "recovering": partition.is_recovering,
+        "log_start": partition.log_start.0,
+        "high_watermark": partition.high_watermark.0,
+        "log_end": partition.log_end.0,
+        "size_bytes": partition.size_bytes,
+        "error": partition.error.as_ref().map(ToString::to_string),
+        "logs": Value::from_iter(logs),
+    })
 }
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
     use std::time::Duration;
 
     use super::*;
@@ -695,7 +652,7 @@ mod tests {
         let cells = partition_row(&moving, Palette::PLAIN);
         let last = cells.last().map(String::as_str);
         assert_eq!(last, Some("adding 2, removing 3: broker 2 is 412 behind"));
-        let json = serde_json::to_value(PartitionJson::from(&lagging)).expect("it serialises");
+        let json = partition_json(&lagging);
         assert_eq!((&json["logs"][1]["broker"], &json["logs"][1]["behind"]), (&2.into(), &412.into()));
     }
 
@@ -719,10 +676,10 @@ mod tests {
 
     #[test]
     fn json_numbers_are_unformatted() {
-        let json = serde_json::to_value(TopicJson::from(&topic())).expect("it serialises");
+        let json = topic_json(&topic());
         assert_eq!(json["id"], "07".repeat(16));
         assert_eq!(json["partitions"][0]["high_watermark"], 39_262);
-        assert_eq!(json["partitions"][1]["leader"], serde_json::Value::Null);
+        assert_eq!(json["partitions"][1]["leader"], Value::Null);
         assert_eq!(json["config"]["sync"], "always");
     }
 
@@ -751,12 +708,8 @@ mod tests {
         let config = BTreeMap::from([("sync".to_owned(), "always".to_owned())]);
         let topic = TopicDescription { partitions: vec![partition], config, ..topic() };
         let bare = TopicDescription { partitions: Vec::new(), ..topic.clone() };
-        let full = TopicJson {
-            mirror: Some(SummaryJson::new(&[&fixtures::mirror()])),
-            archive: Some(ArchiveJson::new(&fixtures::archive())),
-            partitioner: Some(KeyHash::Crc32.name()),
-            ..TopicJson::from(&topic)
-        };
-        assert_json("topic-describe", [full, TopicJson::from(&bare)]);
+        let (mirror, archive) = (fixtures::mirror(), fixtures::archive());
+        let full = description_json(&topic, Some(&mirror), Some(&archive), Some(KeyHash::Crc32));
+        assert_json("topic-describe", [full, description_json(&bare, None, None, None)]);
     }
 }

@@ -11,9 +11,9 @@ use quire_command::topic::undeletion;
 use quire_command::{access_preview, advice};
 use quire_protocol::command;
 use serde::Serialize;
-use serde_json::json;
+use serde_json::{Value, json};
 
-use super::{TopicJson, format_headline};
+use super::{format_headline, topic_json};
 use crate::preview::PreviewArgs;
 use crate::retry::retry_if_outcome_unknown;
 
@@ -47,9 +47,9 @@ pub struct UndeleteArgs {
 }
 
 #[derive(Serialize)]
-struct UndeletedJson<'a> {
+struct UndeletedJson {
     #[serde(flatten)]
-    topic: TopicJson<'a>,
+    topic: Value,
     set_aside: Option<Newcomer>,
     warnings: Vec<String>,
 }
@@ -118,7 +118,7 @@ pub(super) async fn run(client: &Client, args: &UndeleteArgs) -> Result<(), Fail
     let set_aside = describe_newcomer(client, undeleted).await;
     if args.output.json {
         let topic = admin.describe_topic(&topic.name).await.unwrap_or(topic);
-        return output::print_json(&UndeletedJson { topic: TopicJson::from(&topic), set_aside, warnings })
+        return output::print_json(&UndeletedJson { topic: topic_json(&topic), set_aside, warnings })
             .and(outcome);
     }
 

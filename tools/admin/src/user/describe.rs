@@ -10,7 +10,7 @@ use quire_command::output::{self, Align, Palette, Table, counted, one_line};
 use quire_command::{advice, time};
 use serde_json::{Value, json};
 
-use crate::acl::{AclJson, EntryJson, spelling};
+use crate::acl::{entry_json, role_json, spelling};
 use crate::cluster::tokens;
 use crate::quota::notes::BUILT_IN_USERS;
 
@@ -123,8 +123,8 @@ fn format_table(titles: &[&'static str], rows: Vec<Vec<String>>, without_rows: &
 
 fn to_json(name: &str, principal: &Principal) -> Value {
     let user = principal.user.as_ref();
-    let roles = principal.permissions.acls.iter().map(|acl| json!(AclJson::from(acl)));
-    let entries = principal.permissions.bindings.iter().map(|entry| json!(EntryJson::from(entry)));
+    let roles = principal.permissions.acls.iter().map(role_json);
+    let entries = principal.permissions.bindings.iter().map(entry_json);
     let connections = principal.connections.iter().map(|row| {
         json!({
             "broker": row.broker.0,

@@ -22,7 +22,7 @@ use quire_protocol::{CollectBTree, is_internal_topic};
 use serde_json::json;
 
 use super::sources::ConfigArg;
-use crate::acl::EntryJson;
+use crate::acl::entry_json;
 use crate::question;
 use plan::{PlannedAcl, makes_administrator, plan_acls};
 use users::ClosedNames;
@@ -261,7 +261,7 @@ async fn protect_own_topics(
 fn print_entry(planned: &PlannedAcl, status: &str, json: bool) -> Result<(), Failure> {
     let PlannedAcl { source_principal, entry, notes, .. } = planned;
     if json {
-        let entry = entry.as_ref().map(EntryJson::from);
+        let entry = entry.as_ref().map(entry_json);
         return output::print_json(
             &json!({ "status": status, "source_principal": source_principal, "entry": entry, "notes": notes }),
         );
