@@ -20,6 +20,9 @@ pub mod transaction;
 pub mod user;
 
 mod election;
+#[cfg(test)]
+mod fixtures;
+mod json;
 mod preview;
 mod retry;
 mod secret;
