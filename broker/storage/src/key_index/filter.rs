@@ -10,7 +10,7 @@ use fastbloom::BloomFilter;
 
 use super::lock;
 
-/// With these two, 2.4 % of the hashes that a run lacks pass its filter.
+/// With this size and four hashes, 2.4 % of the hashes that a run lacks pass its filter.
 const BITS_PER_ENTRY: usize = 8;
 const HASH_COUNT: u32 = 4;
 

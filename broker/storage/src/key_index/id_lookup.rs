@@ -6,6 +6,7 @@
 use std::io;
 use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use quire_protocol::batch;
@@ -23,12 +24,12 @@ const FILTER_BITS: usize = 1 << 15;
 /// One attempt, on a snapshot of the index.
 struct IdLookup<'a> {
     reader: CandidateReader<'a>,
+    index: &'a KeyIndex,
     ids: &'a [Bytes],
     snapshot: Snapshot<Selection>,
     found: Vec<Option<Offset>>,
     /// The work that false candidates may still cause (bytes).
     bytes_left: u64,
-    filtered_entries_max: u64,
 }
 
 /// The hash of each id, and the tail's entries with those hashes, sorted.
@@ -61,18 +62,18 @@ impl LogReader {
 impl<'a> IdLookup<'a> {
     fn start(
         log: &'a LogReader,
-        index: &KeyIndex,
+        index: &'a KeyIndex,
         ids: &'a [Bytes],
         below: Offset,
     ) -> Result<IdLookup<'a>, AttemptError> {
         let snapshot = Snapshot::take(log, index, Offset::ZERO..below, |seed, tail| select(seed, tail, ids))?;
         Ok(IdLookup {
             reader: CandidateReader::new(log, snapshot.log_end),
+            index,
             ids,
             snapshot,
             found: vec![None; ids.len()],
             bytes_left: index.sizes.lookup_bytes_max,
-            filtered_entries_max: index.sizes.filtered_entries_max,
         })
     }
 
@@ -132,11 +133,15 @@ impl<'a> IdLookup<'a> {
         let shared = self.reader.log.shared();
         let open = || RunReader::open(&*shared.disk, &shared.dir, run);
 
-        let filter = if run.trailer.entry_count <= self.filtered_entries_max {
+        let filter = if run.trailer.entry_count <= self.index.sizes.filtered_entries_max {
             run.filter.for_searches(searching.len(), run.trailer.block_count(), || open()?.build_filter())?
         } else {
             None
         };
+        if filter.is_some() {
+            self.index.has_filters.store(true, Ordering::Relaxed);
+        }
+
         let may_be_in_run =
             |cursor: &Cursor| filter.as_ref().is_none_or(|filter| filter.contains_hash(hashes[cursor.id]));
         if !searching.iter().any(may_be_in_run) {
@@ -295,13 +300,16 @@ mod tests {
         };
 
         assert_eq!(count_without_files(), 0);
-        // Each run has one block, so the first search builds its filter.
-        assert!(is_known_as_new(&1000));
-        assert!(count_without_files() > 70);
+        // The second round starts in a log that is idle already.
+        for _ in 0..2 {
+            // Each run has one block, so the first search builds its filter.
+            assert!(is_known_as_new(&1000));
+            assert!(count_without_files() > 70);
 
-        log.release_key_index_memory();
-        log.run_jobs(JobOptions { sync: false });
-        assert_eq!(count_without_files(), 0);
+            log.release_key_index_memory();
+            log.run_jobs(JobOptions { sync: false });
+            assert_eq!(count_without_files(), 0);
+        }
     }
 
     #[test]
@@ -318,7 +326,7 @@ mod tests {
         assert_matches!(refused, Err(KeyLookupError::Building { .. }));
 
         // The report starts an update, as the opening of a log does.
-        index.has_damaged_run.store(true, std::sync::atomic::Ordering::Release);
+        index.has_damaged_run.store(true, Ordering::Release);
         log.run_jobs(JobOptions { sync: false });
         assert_finds_first_records(&log);
     }

@@ -57,6 +57,8 @@ pub(crate) struct KeyIndex {
     is_stopped: AtomicBool,
     /// A lookup has marked a run as damaged since the last job started.
     has_damaged_run: AtomicBool,
+    /// A lookup has used a run's filter since the log was last found idle. Lookups build filters in an idle log too.
+    has_filters: AtomicBool,
     /// Why the build cannot continue. Lookups report it in place of `Building`. It is locked only to be copied or replaced.
     build_failure: Mutex<Option<String>>,
 }
@@ -136,6 +138,7 @@ impl KeyIndex {
             is_retired: AtomicBool::new(false),
             is_stopped: AtomicBool::new(false),
             has_damaged_run: AtomicBool::new(false),
+            has_filters: AtomicBool::new(false),
             build_failure: Mutex::new(None),
         }
     }
@@ -154,6 +157,11 @@ impl KeyIndex {
 
     pub(crate) fn set_build_failure(&self, cause: Option<String>) {
         *lock(&self.build_failure) = cause;
+    }
+
+    /// Returns whether a lookup has used a filter since the last call.
+    pub(crate) fn take_filter_report(&self) -> bool {
+        self.has_filters.swap(false, Ordering::Relaxed)
     }
 
     /// Returns whether a lookup has found a damaged run since the last call.

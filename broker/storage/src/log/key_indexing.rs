@@ -97,10 +97,12 @@ impl Log {
         self.key_indexing.is_postponed = false;
     }
 
-    /// Schedules freeing the index's memory, once for each time that the log becomes idle.
+    /// Schedules freeing the index's memory, once for each time that the log becomes idle, and again if lookups have used filters since.
     pub(crate) fn release_key_index_memory(&mut self) {
         let end = self.tail.next_offset;
         self.key_indexing.is_idle_step_due |= self.key_indexing.idle_at.replace(end) != Some(end);
+        self.key_indexing.is_idle_step_due |=
+            self.key_indexing.index.as_ref().is_some_and(|index| index.take_filter_report());
     }
 
     pub(super) fn next_key_index_job(&mut self) -> Option<Job> {
