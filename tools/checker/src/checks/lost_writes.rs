@@ -29,14 +29,14 @@ fn is_lost(sent: &SentValue, partition: &Partition) -> bool {
     let Some(offset) = sent.offset() else { return false };
     let is_acknowledged = matches!(sent.outcome, SendOutcome::Acknowledged { .. });
     if partition.final_end.is_none() {
-        return is_acknowledged && sent.read_at.is_none() && offset < partition.read_end;
+        return is_acknowledged && !sent.is_read && offset < partition.read_end;
     }
     if sent.is_read_finally {
         return false;
     }
     if is_acknowledged {
         // A value that was never read, with no read above it, is only unseen.
-        return offset < partition.checked_end_offset() || sent.read_at.is_some();
+        return offset < partition.checked_end_offset() || sent.is_read;
     }
     // It was read but not acknowledged. A replaced value is reported as an inconsistent offset.
     partition.slots.get(&offset).is_none_or(|slot| !slot.is_read_finally)

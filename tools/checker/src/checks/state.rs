@@ -41,6 +41,8 @@ pub(super) struct SentValue {
     pub outcome: SendOutcome,
     /// The offset at which the value was first read.
     pub read_at: Option<Offset>,
+    /// A permitted second copy at another offset sets neither of these flags.
+    pub is_read: bool,
     pub is_read_finally: bool,
     /// `None` for a plain record, because a long drill keeps millions of these.
     details: Option<Box<SendDetails>>,
@@ -194,6 +196,7 @@ impl HistoryState {
                     acknowledged_before,
                     outcome: SendOutcome::Pending,
                     read_at: None,
+                    is_read: false,
                     is_read_finally: false,
                     details: (details != SendDetails::PLAIN).then(|| Box::new(details)),
                 });
@@ -275,7 +278,9 @@ impl HistoryState {
             }
             _ => false,
         };
-        sent.is_read_finally |= phase == Phase::Final && !(is_other_copy && sent.details().may_repeat);
+        let is_repeat = is_other_copy && sent.details().may_repeat;
+        sent.is_read |= !is_repeat;
+        sent.is_read_finally |= phase == Phase::Final && !is_repeat;
         if sent.read_at.replace(sent.read_at.unwrap_or(offset)).is_some() || phase == Phase::Final {
             return;
         }

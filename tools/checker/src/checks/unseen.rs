@@ -7,7 +7,7 @@ pub(super) struct Unseen;
 
 impl Check for Unseen {
     fn check_at_end(&mut self, state: &HistoryState, found: &mut Findings) {
-        for (value, sent) in state.all_sent().filter(|(_, sent)| sent.read_at.is_none()) {
+        for (value, sent) in state.all_sent().filter(|(_, sent)| !sent.is_read) {
             let Some(partition) = state.partition(sent.partition) else { continue };
             if !state.is_committed(sent) || state.may_be_deleted(sent) {
                 continue;
