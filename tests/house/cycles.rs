@@ -7,11 +7,21 @@ use quire_tests::repository::shipped_files;
 /// The crate's root, which imports every part.
 const CRATE_ROOT: &str = "lib";
 
+/// Each folder, and how many of its modules import another at least. A lower count means that the test has missed imports.
+const CHECKED_FOLDERS: [(&str, usize); 5] = [
+    ("client/src/", 11),
+    ("tools/src/", 3),
+    ("tools/admin/src/", 11),
+    ("tools/records/src/", 6),
+    ("tools/serve/src/", 6),
+];
+
 #[test]
 fn modules_have_no_import_cycles() {
-    for folder in ["client/src/", "tools/admin/src/", "tools/records/src/", "tools/serve/src/"] {
+    for (folder, importers_min) in CHECKED_FOLDERS {
         let mut imports = module_imports(folder);
-        assert!(imports.values().filter(|used| !used.is_empty()).count() > 5, "{folder}: {imports:?}");
+        let importers = imports.values().filter(|used| !used.is_empty()).count();
+        assert!(importers >= importers_min, "{folder}: {imports:?}");
         // A module that imports nothing, or is not imported, is in no cycle.
         loop {
             let before = imports.clone();

@@ -6,6 +6,8 @@ use crate::layering::{Floors, assert_floors};
 
 const HANDLERS: &str = "broker/handlers/src/";
 
+const BROKER_FLOORS: Floors<'_> = &[&["lib", "kubernetes"], &["running"], &["http"]];
+
 const SERVICE_FLOORS: Floors<'_> = &[
     &["lib"],
     &["mirror", "share"],
@@ -14,6 +16,61 @@ const SERVICE_FLOORS: Floors<'_> = &[
     &["restore_point"],
     &["audit", "elections", "rebuild", "transactions"],
     &["metrics"],
+];
+
+const CLUSTER_FLOORS: Floors<'_> =
+    &[&["lib"], &["catalog", "recovery"], &["cluster"], &["status"], &["raft"]];
+
+const PEER_FLOORS: Floors<'_> =
+    &[&["lib"], &["certificates", "coordinator", "replication", "usage"], &["peers"], &["producer_ids"]];
+
+const NODE_FLOORS: Floors<'_> = &[
+    &["lib"],
+    &["kafka_probe", "mirror_source", "oauth", "traces"],
+    &["config"],
+    &["tls"],
+    &["net"],
+    &["findings", "progress"],
+    &[
+        "descriptors",
+        "directory_mark",
+        "health_checks",
+        "identity",
+        "process",
+        "shutdown",
+        "slots",
+        "watchdog",
+    ],
+];
+
+/// The broker's crates above the shard.
+const UPPER_CRATES: &[&str] = &[
+    "broker/node/",
+    "broker/peers/",
+    "broker/cluster/",
+    "broker/services/",
+    "broker/handlers/",
+    "broker/kafka-listener/",
+    "broker/native-listener/",
+    "broker/src/",
+];
+
+/// Crates and modules, and the folders that may name them. `control` holds the Protobuf messages of clients.
+const RESTRICTED_IMPORTS: &[(&str, &[&str])] = &[
+    (
+        "quinn::",
+        &[
+            "broker/node/src/net/",
+            "broker/node/src/tls/",
+            "broker/peers/src/peers/",
+            "broker/peers/src/replication/",
+            "broker/cluster/src/cluster/join/",
+            "broker/native-listener/",
+        ],
+    ),
+    ("axum::", &["broker/src/http/"]),
+    ("openraft::", &["broker/cluster/src/raft/"]),
+    ("control::", &["broker/native-listener/"]),
 ];
 
 /// The listeners that serve clients, and the code that they must leave to `handlers`: permission checks, and access to partitions,
@@ -36,17 +93,26 @@ const HANDLER_ONLY_CODE: &[&str] = &[
 ];
 
 #[test]
-fn services_import_only_lower_floors() {
+fn modules_import_only_lower_floors() {
+    assert_floors("broker/src/", BROKER_FLOORS);
     assert_floors("broker/services/src/", SERVICE_FLOORS);
+    assert_floors("broker/cluster/src/", CLUSTER_FLOORS);
+    assert_floors("broker/peers/src/", PEER_FLOORS);
+    assert_floors("broker/node/src/", NODE_FLOORS);
 }
 
-/// `control` holds the Protobuf messages of clients, in a crate that every part depends on.
+/// A manifest gives a dependency to a whole crate, so it cannot hold this rule.
 #[test]
-fn only_the_native_listener_names_the_messages_of_clients() {
-    let parts = ["node/", "peers/", "cluster/", "services/", "handlers/", "kafka-listener/", "src/"];
-    let files = parts.into_iter().flat_map(|part| shipped_files(&format!("broker/{part}")));
-    let naming = files.filter(|file| file.code_lines().any(|(_, line)| line.contains("control::")));
-    let found: Vec<_> = naming.map(|file| file.path).collect();
+fn restricted_imports_stay_in_their_folders() {
+    let mut found = Vec::new();
+    for file in UPPER_CRATES.iter().copied().flat_map(shipped_files) {
+        for (name, folders) in RESTRICTED_IMPORTS {
+            let is_allowed = folders.iter().any(|folder| file.path.starts_with(folder));
+            if !is_allowed && file.code_lines().any(|(_, line)| line.contains(name)) {
+                found.push(format!("{} names {name}", file.path));
+            }
+        }
+    }
     assert!(found.is_empty(), "these must take plain values: {found:#?}");
 }
 
