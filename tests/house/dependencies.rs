@@ -292,7 +292,6 @@ const CRATE_RULES: &[CrateRules] = &[
             "quire-client",
             "quire-command",
             "quire-admin",
-            "quire-records",
             "quire-console",
             "quire-drill",
             "quire-bench",
@@ -384,6 +383,24 @@ fn indirect_dependencies_follow_the_arrows() {
             assert!(
                 !depends_on(folder, name, workspace),
                 "{folder} depends on {name}: see the arrows in ARCHITECTURE.md"
+            );
+        }
+    }
+}
+
+/// A package keeps each dev-dependency that has a version, and `cargo package` finds no order for crates that need each other.
+#[test]
+fn packaged_dev_dependencies_form_no_cycle() {
+    let workspace = &read_manifest(".")["workspace"];
+    for krate in CRATE_RULES {
+        let manifest = read_manifest(krate.folder);
+        let own_name = manifest["package"]["name"].as_str().expect("a crate has a name");
+        for name in &dependencies(&manifest, "dev-dependencies") {
+            let entry = &workspace["dependencies"][name];
+            let Some(folder) = entry.get("path").and_then(Value::as_str) else { continue };
+            assert!(
+                entry.get("version").is_none() || !depends_on(folder, own_name, workspace),
+                "{name} depends on {own_name}, whose tests must reach it through quire-test-support"
             );
         }
     }

@@ -265,10 +265,11 @@ async fn unreachable_address_and_another_cluster_give_different_errors() {
     let error = join_with_token(JoinOptions { at, ..cluster.fresh_options() }).await.expect_err("nobody");
     assert_matches!(error, JoinError::Unreachable { .. }, "{error}");
 
-    let dir = tempfile::tempdir().expect("a temporary folder");
-    let alone =
-        quire_broker::Broker::builder().data_dir(dir.path()).shards(1).start().await.expect("started");
-    let at = HostPort { host: "127.0.0.1".to_owned(), port: alone.address().port() };
+    let alone = quire_test_support::EmbeddedCluster::start(1, |_, builder| {
+        builder.first_start(quire_node::config::FirstStart::Alone)
+    });
+    let alone = alone.await.expect("started");
+    let at = HostPort { host: "127.0.0.1".to_owned(), port: alone.brokers[0].address().port() };
     let error = join_with_token(JoinOptions { at, ..cluster.fresh_options() }).await.expect_err("another");
     assert_matches!(error, JoinError::OtherCluster { .. }, "{error}");
 }

@@ -4,8 +4,9 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use quire_broker::Broker;
 use quire_engine::rng::SplitMix64;
+use quire_node::config::FirstStart;
+use quire_test_support::EmbeddedCluster;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -37,9 +38,11 @@ async fn gets_response(address: SocketAddr, api: &Api, version: i16, body: &[u8]
 
 #[tokio::test]
 async fn every_advertised_version_is_served_despite_damaged_requests() -> anyhow::Result<()> {
-    let dir = tempfile::tempdir()?;
-    let broker =
-        Broker::builder().data_dir(dir.path()).shards(1).kafka(Some("127.0.0.1:0".parse()?)).start().await?;
+    let any_port = Some(SocketAddr::from(([127, 0, 0, 1], 0)));
+    let mut cluster =
+        EmbeddedCluster::start(1, |_, builder| builder.first_start(FirstStart::Alone).kafka(any_port))
+            .await?;
+    let broker = cluster.brokers.remove(0);
     let (address, mut random) = (broker.kafka_address().expect("it was given one"), SplitMix64::new(4));
     let versions = APIS.iter().flat_map(|api| (api.since..=api.until).map(move |version| (api, version)));
     let requests = if std::env::var_os("QUIRE_CHAOS").is_some() { 2000 } else { versions.clone().count() };
