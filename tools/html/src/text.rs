@@ -16,7 +16,7 @@ pub fn line(bytes: &[u8], chars_max: usize) -> Html {
     html! { bdi { (escape(bytes, chars_max, is_invisible)) } }
 }
 
-/// Like [`line`], but keeps line feeds and tabs. The caller puts the result into `pre`.
+/// Like [`line()`], but keeps line feeds and tabs. The caller puts the result into `pre`.
 pub fn lines(bytes: &[u8], chars_max: usize) -> Html {
     escape(bytes, chars_max, |c| is_invisible(c) && c != '\n' && c != '\t')
 }
