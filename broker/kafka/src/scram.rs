@@ -1,4 +1,4 @@
-//! The client's half of SCRAM (RFC 5802), and the parts that the broker's half in `listeners/kafka/scram.rs` shares.
+//! The client's half of SCRAM (RFC 5802), and the parts that the broker's half in `kafka-listener/src/scram.rs` shares.
 
 use std::num::NonZeroU32;
 

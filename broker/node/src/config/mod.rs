@@ -69,8 +69,10 @@ pub struct Config {
     #[doc(hidden)]
     pub kafka: KafkaConfig,
     /// The issuer of the tokens that Kafka clients may log in with.
+    #[doc(hidden)]
     pub oauth: Option<OAuthConfig>,
     /// Whether the broker records changes, logins and refusals in the topic `__quire_audit`.
+    #[doc(hidden)]
     pub is_audit_enabled: bool,
     /// The clusters that topics can be mirrored from, by name.
     #[doc(hidden)]
@@ -270,6 +272,7 @@ impl Config {
 
     /// Returns whether the broker listens on every address, but its certificate has no name that other
     /// machines can use.
+    #[doc(hidden)]
     pub fn is_nameless(&self) -> bool {
         let NetworkConfig { listen, advertise, .. } = &self.network;
         listen.ip().is_unspecified() && advertise.is_none() && self.tls.names.is_empty()

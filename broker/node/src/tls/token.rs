@@ -38,6 +38,7 @@ pub enum InvalidToken {
 }
 
 impl Fingerprint {
+    #[doc(hidden)]
     pub fn of(authority: &CertificateDer<'_>) -> Fingerprint {
         let mut bytes = [0; LEN];
         bytes.copy_from_slice(&blake3::hash(authority).as_bytes()[..LEN]);
@@ -45,12 +46,14 @@ impl Fingerprint {
     }
 
     /// Returns the fingerprint of a PEM certificate; `None` if the text is not a certificate.
+    #[doc(hidden)]
     pub fn of_pem(authority_pem: &str) -> Option<Fingerprint> {
         CertificateDer::from_pem_slice(authority_pem.as_bytes()).ok().map(|der| Fingerprint::of(&der))
     }
 }
 
 impl JoinToken {
+    #[doc(hidden)]
     pub fn generate(fingerprint: Fingerprint) -> JoinToken {
         JoinToken { fingerprint, secret: random() }
     }
@@ -61,6 +64,7 @@ impl JoinToken {
     }
 
     /// Returns the hash that the metadata stores.
+    #[doc(hidden)]
     pub fn hash(&self) -> [u8; 32] {
         hash(&self.secret)
     }

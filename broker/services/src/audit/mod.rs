@@ -1,7 +1,7 @@
 //! The audit log's events, from the moment they happen until the topic `__quire_audit` has them.
 //!
 //! ```text
-//! handlers/audit ─► AuditLog::record ─► FloodFilter ─► Queue ─► writer.rs ─► peer.rs ─► the leader's shard
+//! handlers/src/audit ─► AuditLog::record ─► FloodFilter ─► Queue ─► writer.rs ─► peer.rs ─► the leader's shard
 //! ```
 //! Recording takes a lock for a moment and never waits, so a request does not depend on the topic.
 
