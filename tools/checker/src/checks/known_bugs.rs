@@ -153,8 +153,8 @@ const BUGS: &[Bug] = &[
     ("a get returns an old record", "got k-0 1=4:1", "got k-0 0=4:0", &[StaleGets]),
     ("a get returns no record", "got k-0 0=4:0", "got k-0 none", &[StaleGets]),
     // Producers that are not idempotent
-    ("only another copy of a record remains", "2=6:1 3=6:1", "2=6:1", &[LostWrites]),
-    ("only another partition has a record", "2=6:1 3=6:1", "2=6:1\n20 41 ok poll final r-2 3=6:1", &[LostWrites]),
+    ("only another copy of a record remains", "2=6:1 3=6:1", "2=6:1", &[Unseen]),
+    ("only another partition has a record", "2=6:1 3=6:1", "2=6:1\n20 41 ok poll final r-2 3=6:1", &[Unseen]),
     ("an empty partition has acknowledged a record", "17 6 ok send r-0 6:2", "17 6 ok send r-0 6:2\n17 6 invoke send r-2 6:3 may-repeat\n\
         17 6 ok send r-2 6:3 at 0\n17 41 ok poll final r-3 0=6:3", &[Unseen]),
     ("the first copies swap", "0=6:0 1=6:0 2=6:1", "0=6:1 1=6:0 2=6:1", &[NonMonotonicSends]),
