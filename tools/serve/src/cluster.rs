@@ -11,7 +11,7 @@ use quire_command::{CommandFuture, output};
 
 use crate::recover;
 
-/// What to do with the cluster.
+/// All subcommands of `quire cluster`.
 #[derive(Debug, Subcommand)]
 pub enum ClusterCommand {
     #[command(flatten)]

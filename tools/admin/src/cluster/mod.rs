@@ -35,7 +35,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Gives a profile a new administrator's certificate, signed with the authority in a data directory. Only the broker's code can read that.
 pub type RenewCertificate = fn(Profile, &Path) -> Profile;
 
-/// What to do with the cluster.
+/// The subcommands of `quire cluster` that send requests to brokers or write a profile.
 #[derive(Debug, Subcommand)]
 pub enum ClusterCommand {
     /// Show brokers and partitions; exit code 1 unless the cluster is healthy
