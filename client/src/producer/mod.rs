@@ -59,7 +59,6 @@ use tokio::task::AbortHandle;
 use tracing::Span;
 
 use crate::client::Client;
-use crate::connection::throttle::HeldUntil;
 use crate::error::Error;
 use crate::metadata::TopicMetadata;
 use crate::retry::{Jitter, Retry};
@@ -69,14 +68,13 @@ use accumulator::{Accumulator, BatchPolicy, OpenBatch};
 use admission::{Backpressure, look_up_topic};
 use conditional::{ConditionalAppends, IdLanes};
 use delivery::BatchCompletion;
-use failures::{CloneReports, Failures};
+use failures::CloneReports;
 use ids::ProducerIds;
 use key_hash::{ChosenHash, ChosenHashes};
 use linger::SharedLinger;
 use load::{HealthCheck, PartitionLoad, SendDelay};
 use partitioner::PartitionChoice;
 use pipeline::{DeliveryPolicy, Pipeline};
-use stats::ProducerCounters;
 use worker::{DeliveryState, PartitionQueue, Worker};
 
 /// Smallest batch size that can be asked for (bytes).
@@ -216,12 +214,7 @@ impl ProducerBuilder {
         options.batch_bytes = options.batch_bytes.clamp(BATCH_BYTES_MIN, limits::BATCH_BYTES_MAX);
         options.linger = options.linger.min(options.delivery_timeout / 2);
         options.memory_bytes = options.memory_bytes.clamp(1, Semaphore::MAX_PERMITS.min(u32::MAX as usize));
-        let delivered = DeliveryState {
-            memory: Semaphore::new(self.options.memory_bytes),
-            failures: Failures::default(),
-            counters: ProducerCounters::default(),
-            held_until: HeldUntil::default(),
-        };
+        let delivered = DeliveryState::new(self.options.memory_bytes);
         let shared = ProducerInner {
             client: self.client,
             options: self.options,

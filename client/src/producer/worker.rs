@@ -80,6 +80,17 @@ pub(super) struct DeliveryState {
     pub held_until: HeldUntil,
 }
 
+impl DeliveryState {
+    pub(super) fn new(memory_bytes: usize) -> DeliveryState {
+        DeliveryState {
+            memory: Semaphore::new(memory_bytes),
+            failures: Failures::default(),
+            counters: ProducerCounters::default(),
+            held_until: HeldUntil::default(),
+        }
+    }
+}
+
 struct ProduceStream {
     connection: Arc<Connection>,
     send: SendStream,

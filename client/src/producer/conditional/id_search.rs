@@ -36,6 +36,7 @@ pub(super) struct IdSearch {
     pub(super) placement: Placement,
     /// The ids to look for in each other partition.
     lookups: BTreeMap<PartitionIndex, Vec<Bytes>>,
+    /// The ids that the search looks for, and after it those that no other partition has.
     ids: HashSet<Bytes>,
 }
 
@@ -92,7 +93,14 @@ impl IdSearch {
             )
         });
         // Boxed, because few attempts need this large future.
-        Box::pin(requests.buffered(CONCURRENT_LOOKUPS).try_concat()).await
+        let found = Box::pin(requests.buffered(CONCURRENT_LOOKUPS).try_concat()).await?;
+        self.exclude(&found);
+        Ok(found)
+    }
+
+    /// A call with a found id can arrive after the waiting ones were answered. It must not join the batch.
+    fn exclude(&mut self, found: &FoundIds) {
+        self.ids.retain(|id| !found.contains_key(id));
     }
 
     fn other_partitions(&self, call: &IdCall) -> Vec<PartitionIndex> {
@@ -143,4 +151,50 @@ async fn find_ids(
         None => Err(connection.protocol_error("it found an id that the request does not have")),
     };
     response.found.into_iter().map(decode).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use quire_protocol::batch::Record;
+    use tokio::sync::oneshot;
+    use tokio::time::Instant;
+
+    use super::*;
+    use crate::metadata::tests::led_by;
+    use crate::producer::conditional::{ConditionalAppends, IdCallReply};
+    use crate::producer::worker::DeliveryState;
+
+    fn call(id: &'static str) -> IdCall {
+        let reply = IdCallReply {
+            sender: oneshot::channel().0,
+            span: None,
+            callers: None,
+            memory: 1,
+            delivered: Arc::new(DeliveryState::new(0)),
+            running: ConditionalAppends::default().start(),
+        };
+        IdCall {
+            id: id.into(),
+            record: Record::new("key", "value"),
+            hash: None,
+            timeout: Duration::ZERO,
+            deadline: Instant::now(),
+            is_in_doubt: false,
+            reply,
+        }
+    }
+
+    #[test]
+    fn a_later_call_joins_the_batch_only_if_its_id_was_searched_and_not_found() {
+        let mut topic = led_by(1, &[None, None]);
+        topic.has_key_index = true;
+        let calls = [call("stored"), call("new")];
+        let mut search = IdSearch::plan(&Arc::new(topic), PartitionIndex(0), None, calls.iter(), usize::MAX);
+
+        search.exclude(&FoundIds::from([("stored".into(), (PartitionIndex(1), Offset::ZERO))]));
+        let covered = ["stored", "new", "unsearched"].map(|id| search.covers(&call(id)));
+        assert_eq!(covered, [false, true, false]);
+    }
 }
