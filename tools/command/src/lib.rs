@@ -46,6 +46,6 @@ pub mod transaction;
 
 use futures_util::future::LocalBoxFuture;
 
-/// The work of a subcommand that is optimized for size. Without the box, the crate that awaits the future would compile its code, with
+/// The work of a subcommand. Without the box, the crate that awaits the future would compile its code, with
 /// that crate's optimization level.
 pub type CommandFuture<'a> = LocalBoxFuture<'a, Result<failure::Exit, failure::Failure>>;

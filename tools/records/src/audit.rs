@@ -5,6 +5,7 @@ use std::io::{self, BufWriter, Write};
 use clap::Args;
 use futures_util::FutureExt;
 use quire_client::{Client, ConsumeError, Consumer, ErrorCode};
+use quire_command::CommandFuture;
 use quire_command::audit::{AuditFilter, AuditRecord, missing_log_failure, quote_unless_plain};
 use quire_command::choice::ClusterChoice;
 use quire_command::failure::{Exit, Failure};
@@ -46,10 +47,12 @@ pub struct AuditArgs {
 ///
 /// # Errors
 /// If no broker has ever audited, or the user may not read the log.
-pub async fn run(choice: &ClusterChoice, args: &AuditArgs) -> Result<Exit, Failure> {
-    position::reject_reversed(args.filter.from, args.filter.until)?;
-    args.filter.check_actions()?;
-    connect::with_client(choice, async |client| print_records(client, args).await).await
+pub fn run<'a>(choice: &'a ClusterChoice, args: &'a AuditArgs) -> CommandFuture<'a> {
+    Box::pin(async move {
+        position::reject_reversed(args.filter.from, args.filter.until)?;
+        args.filter.check_actions()?;
+        connect::with_client(choice, async |client| print_records(client, args).await).await
+    })
 }
 
 async fn print_records(client: &Client, args: &AuditArgs) -> Result<Exit, Failure> {

@@ -7,6 +7,7 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
 use clap::Args;
 use quire_client::{Client, PartitionIndex};
+use quire_command::CommandFuture;
 use quire_command::choice::ClusterChoice;
 use quire_command::connect;
 use quire_command::failure::{Exit, Failure};
@@ -61,11 +62,15 @@ pub struct GetArgs {
 ///
 /// # Errors
 /// If the topic has no key index, or the key has no record.
-pub async fn run(choice: &ClusterChoice, args: &GetArgs) -> Result<Exit, Failure> {
-    let key = stored_key(choice, args).await?;
-    let selection =
-        RecordSelection::new(args.schema.decoder(choice, Some(&args.topic)).await?, FilterArgs::default());
-    connect::with_client(choice, async |client| print_records(client, args, key, &selection).await).await
+pub fn run<'a>(choice: &'a ClusterChoice, args: &'a GetArgs) -> CommandFuture<'a> {
+    Box::pin(async move {
+        let key = stored_key(choice, args).await?;
+        let selection = RecordSelection::new(
+            args.schema.decoder(choice, Some(&args.topic)).await?,
+            FilterArgs::default(),
+        );
+        connect::with_client(choice, async |client| print_records(client, args, key, &selection).await).await
+    })
 }
 
 async fn stored_key(choice: &ClusterChoice, args: &GetArgs) -> Result<Bytes, Failure> {

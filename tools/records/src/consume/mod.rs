@@ -19,6 +19,7 @@ use futures_util::FutureExt;
 use quire_client::{
     Client, ConsumeError, ConsumedRecord, Consumer, ErrorCode, IsolationLevel, Offset, Position,
 };
+use quire_command::CommandFuture;
 use quire_command::choice::ClusterChoice;
 use quire_command::connect;
 use quire_command::failure::{Exit, Failure};
@@ -202,11 +203,13 @@ enum StopReason {
 ///
 /// # Errors
 /// If the topic or position does not exist, a request fails, or the fetched data is corrupt.
-pub async fn run(choice: &ClusterChoice, args: &ConsumeArgs) -> Result<Exit, Failure> {
-    let range = args.range()?;
-    let selection =
-        RecordSelection::new(args.schema.decoder(choice, Some(&args.topic)).await?, args.filter.clone());
-    connect::with_client(choice, async |client| consume(client, args, &range, &selection).await).await
+pub fn run<'a>(choice: &'a ClusterChoice, args: &'a ConsumeArgs) -> CommandFuture<'a> {
+    Box::pin(async move {
+        let range = args.range()?;
+        let selection =
+            RecordSelection::new(args.schema.decoder(choice, Some(&args.topic)).await?, args.filter.clone());
+        connect::with_client(choice, async |client| consume(client, args, &range, &selection).await).await
+    })
 }
 
 async fn consume(

@@ -28,6 +28,7 @@ use futures_util::FutureExt;
 use quire_client::{
     Client, Compression, PartitionIndex, Producer, ProducerBuilder, Record, RecordMetadata, SendError,
 };
+use quire_command::CommandFuture;
 use quire_command::advice;
 use quire_command::choice::ClusterChoice;
 use quire_command::connect;
@@ -243,11 +244,13 @@ impl ProduceArgs {
 ///
 /// # Errors
 /// If a line is invalid or a record is not acknowledged. The error names the line to resume from.
-pub async fn run(choice: &ClusterChoice, args: &ProduceArgs) -> Result<Exit, Failure> {
-    let format = args.format()?;
-    args.once.check_headers(&args.given)?;
-    let encoder = RecordEncoder::load(choice, args).await?;
-    connect::with_client(choice, async |client| produce(client, args, format, encoder).await).await
+pub fn run<'a>(choice: &'a ClusterChoice, args: &'a ProduceArgs) -> CommandFuture<'a> {
+    Box::pin(async move {
+        let format = args.format()?;
+        args.once.check_headers(&args.given)?;
+        let encoder = RecordEncoder::load(choice, args).await?;
+        connect::with_client(choice, async |client| produce(client, args, format, encoder).await).await
+    })
 }
 
 async fn produce(

@@ -25,6 +25,7 @@ use quire_client::{
     Client, Compression, ConsumedRecord, DeadLetter, Extent, Position, Replay, ReplayBuilder, ReplayControl,
     SendError, Speed,
 };
+use quire_command::CommandFuture;
 use quire_command::access_preview;
 use quire_command::choice::ClusterChoice;
 use quire_command::connect;
@@ -337,38 +338,40 @@ struct CopyJson<'a> {
 /// # Errors
 /// If the topic or position does not exist, a request fails, fetched data is corrupt, or a record produced
 /// with `--into` is not acknowledged.
-pub async fn run(
-    choice: &ClusterChoice,
-    args: &ReplayArgs,
+pub fn run<'a>(
+    choice: &'a ClusterChoice,
+    args: &'a ReplayArgs,
     command_line: fn() -> clap::Command,
-) -> Result<Exit, Failure> {
-    let range = args.range()?;
-    let selection = args.selection(choice).await?;
-    let mut continuation = None;
-    let outcome = connect::with_client(choice, async |client| match &args.into_profile {
-        Some(other) => {
-            let other = ClusterChoice {
-                profile: Some(other.clone()),
-                broker_address: None,
-                transport: choice.transport,
-            };
-            let other = connect::open(&other, &other.load()?).await?;
-            let outcome = replay(client, &other, args, &range, &selection, &mut continuation).await;
-            other.close().await;
-            outcome
-        }
-        None => replay(client, client, args, &range, &selection, &mut continuation).await,
-    })
-    .await
-    .map(|exit| selection.exit_code(exit));
+) -> CommandFuture<'a> {
+    Box::pin(async move {
+        let range = args.range()?;
+        let selection = args.selection(choice).await?;
+        let mut continuation = None;
+        let outcome = connect::with_client(choice, async |client| match &args.into_profile {
+            Some(other) => {
+                let other = ClusterChoice {
+                    profile: Some(other.clone()),
+                    broker_address: None,
+                    transport: choice.transport,
+                };
+                let other = connect::open(&other, &other.load()?).await?;
+                let outcome = replay(client, &other, args, &range, &selection, &mut continuation).await;
+                other.close().await;
+                outcome
+            }
+            None => replay(client, client, args, &range, &selection, &mut continuation).await,
+        })
+        .await
+        .map(|exit| selection.exit_code(exit));
 
-    let Some(continuation) = continuation else { return outcome };
-    let exit = outcome.unwrap_or_else(|failure| {
-        output::print_failure(&failure);
-        failure.exit()
-    });
-    continuation.print(choice, &args.topic, command_line());
-    Ok(exit)
+        let Some(continuation) = continuation else { return outcome };
+        let exit = outcome.unwrap_or_else(|failure| {
+            output::print_failure(&failure);
+            failure.exit()
+        });
+        continuation.print(choice, &args.topic, command_line());
+        Ok(exit)
+    })
 }
 
 /// Sets `continuation` if `--into` ends early.
