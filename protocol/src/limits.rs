@@ -264,6 +264,9 @@ pub const FETCH_CREDIT_BYTES_MIN: usize = 64 * 1024;
 pub const CATCH_UP_BYTES_PER_SECOND_MIN: u64 = 64 * 1024;
 /// Largest credit that a follower grants for one partition (bytes).
 pub const FETCH_CREDIT_BYTES_MAX: usize = 4 * 1024 * 1024;
+/// A follower writes appends of at least this size past the page cache (bytes). Their two ends are separate requests to the disk, which
+/// would cost a smaller append more than it gains.
+pub const DIRECT_WRITE_BYTES_MIN: u64 = 256 * 1024;
 /// Most partitions in one progress message of a follower. The rest go into the next.
 pub const PROGRESS_ENTRIES_MAX: usize = 4096;
 /// By default, a follower that lags for longer than this leaves the ISR.

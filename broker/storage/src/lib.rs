@@ -17,6 +17,7 @@
 mod aside;
 mod checked_frame;
 mod checkpoint;
+mod deferred;
 pub mod disk;
 pub mod epochs;
 mod error;

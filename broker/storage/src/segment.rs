@@ -1,6 +1,6 @@
 //! One segment, shared by the log and its readers: its written length, its index, and its open file.
 //!
-//! Only the owner writes, and it publishes frames through atomics after writing them. A segment that left the
+//! Only the owner writes, and it publishes frames through atomics after writing or deferring them. A segment that left the
 //! log stays readable for readers that still hold it.
 
 use std::io;
@@ -14,6 +14,7 @@ use quire_protocol::ids::{Offset, Timestamp};
 use quire_protocol::limits;
 use quire_protocol::sync::{lock, read_lock, write_lock};
 
+use crate::deferred::DeferredFrames;
 use crate::disk::{Disk, DiskFile, OpenMode};
 use crate::index::{SegmentIndex, max_record_timestamp};
 use crate::manifest::{SealedBounds, SegmentEntry, SegmentFile, SegmentName};
@@ -49,6 +50,10 @@ pub(crate) struct Segment {
     clock_base_ms: AtomicI64,
     /// The part written since the log was opened, which may still be in the page cache.
     recent: RecentWrites,
+    /// The end of the last frames that bypassed the page cache.
+    uncached_to: AtomicU64,
+    /// The published frames that the file lacks.
+    deferred: ArcSwapOption<DeferredFrames>,
     /// `None` until a read needs it, for a segment that was sealed when the log was opened.
     index: RwLock<Option<SegmentIndex>>,
     /// Whether the index files match `index`.
@@ -157,6 +162,8 @@ impl Segment {
             aged_from_ms: AtomicU64::new(u64::MAX),
             clock_base_ms: AtomicI64::new(i64::MAX),
             recent,
+            uncached_to: AtomicU64::new(0),
+            deferred: ArcSwapOption::empty(),
             is_index_stored: AtomicBool::new(index.is_none()),
             recovered_index_len: None,
             index: RwLock::new(index),
@@ -357,6 +364,30 @@ impl Segment {
         self.position.store(position + frame.frame_len() as u64, Ordering::Release);
     }
 
+    /// Keeps frames in memory that are pushed next, instead of being written first.
+    pub(crate) fn defer(&self, deferred: DeferredFrames) {
+        let len: usize = deferred.frames.iter().map(|frame| frame.len()).sum();
+        self.uncached_to.store(deferred.position + len as u64, Ordering::Release);
+        self.deferred.store(Some(Arc::new(deferred)));
+    }
+
+    /// Returns the frames that the file lacks. Load the segment's position first.
+    pub(crate) fn deferred(&self) -> Option<Arc<DeferredFrames>> {
+        self.deferred.load_full()
+    }
+
+    /// Replaces the deferred frames with a copy, unless they were written meanwhile.
+    pub(crate) fn replace_deferred(&self, deferred: &Arc<DeferredFrames>, copy: DeferredFrames) {
+        self.deferred.compare_and_swap(deferred, Some(Arc::new(copy)));
+    }
+
+    /// Writes the deferred frames. It blocks. After an error, readers still get them from memory.
+    pub(crate) fn write_deferred(&self, file: &dyn DiskFile) -> io::Result<()> {
+        self.deferred().expect("one sync writes them").write_to(file)?;
+        self.deferred.store(None);
+        Ok(())
+    }
+
     /// Notes that the next frame is the first of an append.
     pub(crate) fn begin_append(&self, base_offset: Offset) {
         *lock(&self.last_append) = Some((base_offset, self.position()));
@@ -486,8 +517,9 @@ impl Segment {
         Ok(map)
     }
 
-    /// Converts a count of bytes written since the log was opened into a position in this segment.
+    /// Returns the position from which this segment has the bytes that went into the page cache after the log had `written` so many.
     pub(crate) fn recent_position(&self, written: u64) -> u64 {
-        self.recent.from + written.saturating_sub(self.recent.written_before)
+        let position = self.recent.from + written.saturating_sub(self.recent.written_before);
+        position.max(self.uncached_to.load(Ordering::Acquire))
     }
 }

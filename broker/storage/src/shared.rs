@@ -46,6 +46,8 @@ pub(crate) struct SharedLog {
     epochs: ArcSwap<EpochCache>,
     /// Bytes written since the log was opened.
     written: AtomicU64,
+    /// `written` at the last read of records; `u64::MAX` before the first.
+    written_at_read: AtomicU64,
     recency: WriteRecency,
     /// Sealed segments that a reader opened, oldest first.
     opened: Mutex<VecDeque<Arc<Segment>>>,
@@ -87,6 +89,7 @@ impl SharedLog {
             epochs: ArcSwap::default(),
             deletion_gate: DeletionGate::default(),
             written: AtomicU64::new(0),
+            written_at_read: AtomicU64::new(u64::MAX),
             recency: WriteRecency::default(),
             opened: Mutex::default(),
             descriptors: descriptors.unwrap_or_else(|| OpenSegments::new(usize::MAX)),
@@ -207,6 +210,15 @@ impl SharedLog {
     /// Returns the point, in bytes written since the log opened, from which data is likely in page cache.
     pub(crate) fn recent_from(&self) -> u64 {
         self.recency.recent_from(self.bytes_written())
+    }
+
+    pub(crate) fn on_read(&self) {
+        self.written_at_read.store(self.bytes_written(), Ordering::Relaxed);
+    }
+
+    /// Returns `None` if the log was not read since it was opened.
+    pub(crate) fn bytes_written_since_read(&self) -> Option<u64> {
+        self.bytes_written().checked_sub(self.written_at_read.load(Ordering::Relaxed))
     }
 
     pub(crate) fn raise_high_watermark(&self, high_watermark: Offset) {

@@ -20,6 +20,8 @@ pub struct Limits {
     pub merging: MergeSettings,
     /// The entries that a key index keeps in memory. The sizes of its files and steps scale with it.
     pub key_index_run_entries: usize,
+    /// A follower's appends of at least this size bypass the page cache (bytes).
+    pub direct_bytes_min: u64,
     /// How long local retention keeps the archived batches that a producer may send again.
     pub producer_hold: Duration,
     /// How long after a replicated write small batches may wait for its commit.
@@ -36,6 +38,7 @@ impl Default for Limits {
             replica_lag: limits::REPLICA_LAG_DEFAULT,
             merging: MergeSettings::default(),
             key_index_run_entries: limits::KEY_INDEX_RUN_ENTRIES,
+            direct_bytes_min: limits::DIRECT_WRITE_BYTES_MIN,
             producer_hold: limits::PRODUCER_IDLE_TIME,
             linger_max: LINGER_MAX,
             idle_checkpoint_pause: Duration::ZERO,
@@ -54,6 +57,7 @@ pub(crate) fn log_options(config: &TopicConfig, assignment: &Assignment, limits:
         segment_bytes: config.full_segment_bytes(),
         segment_age_ms: u64::try_from(segment_age.as_millis()).unwrap_or(u64::MAX),
         is_synced: config.sync == Sync::Always,
+        direct_bytes_min: limits.direct_bytes_min,
         has_key_index: config.has_key_index,
         key_index_run_entries: limits.key_index_run_entries,
         repairs_holes: assignment.repairs_holes,

@@ -3,6 +3,7 @@
 //! All file access in storage goes through [`Disk`] and [`DiskFile`], so that a simulated disk can inject
 //! lost writes, torn writes and errors. There is no truncation, because a mapped file must never shrink.
 
+mod direct;
 mod os;
 mod sim;
 #[cfg(test)]
@@ -117,6 +118,12 @@ pub trait DiskFile: Debug + Send + Sync {
     /// Writes all of `slices` one after another at `position`, extending the file if needed. After an error any part
     /// of them may have been written.
     fn write_at(&self, position: u64, slices: &[IoSlice<'_>]) -> io::Result<()>;
+
+    /// Like [`DiskFile::write_at`], but waits for the disk and leaves the page cache out, where the file system allows that. No other
+    /// write to the file may run meanwhile.
+    fn write_uncached(&self, position: u64, slices: &[IoSlice<'_>]) -> io::Result<()> {
+        self.write_at(position, slices)
+    }
 
     /// Extends a shorter file to `end` bytes and reserves the new space, which reads as zeros, or fails with
     /// `StorageFull`. A later write may still hit a full disk: not every file system honours reservations.

@@ -12,7 +12,7 @@ use rustix::fs::{Access, AtFlags};
 use rustix::io::Errno;
 
 use super::system::{self, ReserveOutcome};
-use super::{Disk, DiskFile, OpenMode};
+use super::{Disk, DiskFile, OpenMode, direct};
 use crate::mmap::{FileExtent, Mapping};
 
 /// Only their owner may read records and metadata.
@@ -138,6 +138,18 @@ struct OsFile {
     extent: Arc<FileExtent>,
 }
 
+impl OsFile {
+    /// Runs a write that starts at `position` and returns its end.
+    fn write_with(&self, position: u64, write: impl FnOnce() -> io::Result<u64>) -> io::Result<()> {
+        if !self.extent.permits_write(position) {
+            let why = "bytes that were given out through a map are never written again";
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, why));
+        }
+        self.extent.raise_len(write()?);
+        Ok(())
+    }
+}
+
 impl DiskFile for OsFile {
     fn len(&self) -> io::Result<u64> {
         let len = self.file.metadata()?.len();
@@ -154,13 +166,11 @@ impl DiskFile for OsFile {
     }
 
     fn write_at(&self, position: u64, slices: &[IoSlice<'_>]) -> io::Result<()> {
-        if !self.extent.permits_write(position) {
-            let why = "bytes that were given out through a map are never written again";
-            return Err(io::Error::new(io::ErrorKind::InvalidInput, why));
-        }
-        let end = write_all_at(&self.file, position, slices)?;
-        self.extent.raise_len(end);
-        Ok(())
+        self.write_with(position, || write_all_at(&self.file, position, slices))
+    }
+
+    fn write_uncached(&self, position: u64, slices: &[IoSlice<'_>]) -> io::Result<()> {
+        self.write_with(position, || direct::write(&self.file, position, slices))
     }
 
     fn allocate(&self, end: u64) -> io::Result<()> {
@@ -203,7 +213,7 @@ impl DiskFile for OsFile {
 }
 
 /// Writes all of `slices`, continuing after short writes. Returns the position after the last byte.
-fn write_all_at(file: &File, mut position: u64, slices: &[IoSlice<'_>]) -> io::Result<u64> {
+pub(super) fn write_all_at(file: &File, mut position: u64, slices: &[IoSlice<'_>]) -> io::Result<u64> {
     let mut rest = slices.to_vec();
     let mut rest = rest.as_mut_slice();
     // Empty slices at the front would make a call that writes nothing look like a full disk.

@@ -56,6 +56,27 @@ fn bytes_are_read_as_written_and_holes_as_zeros() {
 }
 
 #[test]
+fn uncached_writes_of_any_alignment_replace_what_readers_have_cached() {
+    const BLOCK: usize = 4096;
+    let lens = [1, BLOCK - 1, 2 * BLOCK, 3 * BLOCK + 7, 100, BLOCK - 107, 5 * 1024 * 1024 + 1, BLOCK];
+    let expected = Vec::from_iter((0..lens.iter().sum()).map(|index: usize| (index % 251) as u8));
+    on_each_disk(|disk, dir| {
+        let file = disk.open(&dir.join("f"), OpenMode::CreateNew).expect("new");
+        file.allocate(expected.len() as u64).expect("room");
+
+        let mut position = 0;
+        for len in lens {
+            let mut read = vec![0; len];
+            file.read_exact_at(position as u64, &mut read).expect("allocated");
+            let slices = Vec::from_iter(expected[position..][..len].chunks(len / 3 + 1).map(IoSlice::new));
+            file.write_uncached(position as u64, &slices).expect("room");
+            position += len;
+        }
+        assert!(read_file(disk, &dir.join("f")) == expected);
+    });
+}
+
+#[test]
 fn open_modes_are_enforced() {
     on_each_disk(|disk, dir| {
         let path = dir.join("f");

@@ -36,6 +36,11 @@ pub(crate) trait System {
         Ok(())
     }
 
+    /// Returns a second descriptor of the file, whose writes bypass the page cache, if the system provides one.
+    fn reopen_for_direct_writes(&self, _file: &File) -> Option<File> {
+        None
+    }
+
     /// Returns the end of the last range after `from` that holds data, if the system reports that.
     fn written_end(&self, _file: &File, _from: u64) -> Option<u64> {
         None
@@ -75,8 +80,9 @@ pub(crate) fn current() -> &'static dyn System {
 #[cfg(target_os = "linux")]
 mod native {
     use std::num::NonZeroU64;
+    use std::os::fd::AsRawFd;
 
-    use rustix::fs::{Advice, AtFlags, FallocateFlags, OFlags, SeekFrom, StatxFlags};
+    use rustix::fs::{Advice, AtFlags, FallocateFlags, Mode, OFlags, SeekFrom, StatxFlags};
     use rustix::io::Errno;
 
     use super::{File, Range, ReserveOutcome, System, io};
@@ -111,6 +117,13 @@ mod native {
 
         fn write_back(&self, file: &File, range: Range<u64>) -> io::Result<()> {
             crate::mmap::sync_range(file, range)
+        }
+
+        /// The flag would also apply to the readers of a duplicated descriptor, and the file's name may lead to another file by now.
+        fn reopen_for_direct_writes(&self, file: &File) -> Option<File> {
+            let path = format!("/proc/self/fd/{}", file.as_raw_fd());
+            let flags = OFlags::WRONLY | OFlags::DIRECT | OFlags::CLOEXEC;
+            rustix::fs::open(path, flags, Mode::empty()).ok().map(File::from)
         }
 
         fn written_end(&self, file: &File, from: u64) -> Option<u64> {

@@ -136,6 +136,8 @@ pub(crate) struct JobContext {
 #[derive(Debug)]
 pub(crate) struct SyncWork {
     pub(crate) shared: Arc<SharedLog>,
+    /// The write that precedes the syncs.
+    pub(crate) direct: Option<DirectWrite>,
     /// The files to sync, in the order in which they were written.
     pub(crate) files: Vec<Arc<dyn DiskFile>>,
     /// The durable point once all files are synced.
@@ -144,6 +146,13 @@ pub(crate) struct SyncWork {
     pub(crate) bytes: u64,
     /// The bytes that were durable only in the journal.
     pub(crate) journaled_bytes: u64,
+}
+
+/// Writes a segment's deferred frames to its file.
+#[derive(Debug)]
+pub(crate) struct DirectWrite {
+    pub(crate) segment: Arc<Segment>,
+    pub(crate) file: Arc<dyn DiskFile>,
 }
 
 #[derive(Debug)]
@@ -451,7 +460,10 @@ impl Job {
     pub fn run(self) -> JobDone {
         let outcome = match self.task {
             Task::Sync(work) => {
-                let result = work.files.iter().try_for_each(|file| file.sync_data());
+                let result = work
+                    .direct
+                    .map_or(Ok(()), |direct| direct.segment.write_deferred(&*direct.file))
+                    .and_then(|()| work.files.iter().try_for_each(|file| file.sync_data()));
                 if result.is_err() {
                     Suspicion::LOST_WRITES.add_if_possible(&*work.shared.disk, &work.shared.dir);
                 }

@@ -71,6 +71,12 @@ impl Journaling {
         self.has_unstaged_frames |= self.staged.take().is_some();
     }
 
+    /// Sends the next sync to the segment.
+    pub(super) fn bypass(&mut self) {
+        self.staged = None;
+        self.has_unstaged_frames = true;
+    }
+
     pub(super) fn on_journaled(&mut self, first_offset: Offset, bytes: u64, deadline: u64) {
         self.journaled.get_or_insert(Journaled { first_offset, bytes: 0, deadline, is_lost: false }).bytes +=
             bytes;

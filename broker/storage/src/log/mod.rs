@@ -10,6 +10,7 @@
 
 mod compacting;
 mod copied;
+mod direct;
 mod journaling;
 mod key_indexing;
 mod merging;
@@ -86,6 +87,8 @@ pub struct LogOptions {
     pub segment_age_ms: u64,
     /// Whether records are synced before the ack. If not, an unclean stop makes the replica suspect.
     pub is_synced: bool,
+    /// A follower's appends of at least this size bypass the page cache (bytes).
+    pub direct_bytes_min: u64,
     /// Whether the log keeps an index by key, for [`LogReader::last_record_of_key`]. A change takes effect at once.
     pub has_key_index: bool,
     /// The entries in a new file of the key index. All its sizes and steps scale with this, so tests use a small number.
@@ -109,6 +112,7 @@ impl Default for LogOptions {
             digest: Digest::Crc32c,
             segment_age_ms: 7 * 24 * 3600 * 1000,
             is_synced: true,
+            direct_bytes_min: limits::DIRECT_WRITE_BYTES_MIN,
             has_key_index: false,
             key_index_run_entries: limits::KEY_INDEX_RUN_ENTRIES,
             repairs_holes: false,
@@ -493,6 +497,7 @@ impl Log {
             _ => None,
         };
         self.poison.set(PoisonReason { operation, error: error.to_string(), shortage });
+        self.detach_deferred_frames();
     }
 
     /// The exhausted resource that poisoned the log, if any. Once it is back, reopen as after a crash.
@@ -688,7 +693,7 @@ impl Log {
         if self.is_corrupt() {
             return Err(AppendErrorKind::Corrupt);
         }
-        if self.is_truncating() {
+        if self.is_truncating() || self.flush.deferred.is_some() {
             return Err(AppendErrorKind::NoSpaceYet);
         }
         if self.tail.next_offset.checked_add(records).is_none() {
@@ -873,6 +878,7 @@ impl Log {
         if let Some(lease) = &self.journaling.lease {
             lease.mark_failed();
         }
+        self.detach_deferred_frames();
         Arc::clone(self.poison.reason().expect("just set"))
     }
 }

@@ -257,7 +257,10 @@ impl Log {
 
     /// Returns the next step of a repair, other than the replacement of a segment.
     pub(super) fn next_repair_job(&mut self) -> Option<Job> {
-        if self.repairs.is_running || self.maintenance.running == Some(JobKind::InstallRepair) {
+        // The repair of a corrupt log reads the active segment's file.
+        let awaits_write = self.flush.deferred.is_some() && self.is_corrupt() && !self.is_poisoned();
+        if self.repairs.is_running || self.maintenance.running == Some(JobKind::InstallRepair) || awaits_write
+        {
             return None;
         }
         let step = self.discard_step().or_else(|| self.store_step()).or_else(|| self.repair_step())?;

@@ -67,7 +67,11 @@ impl Log {
         }
         self.gate_catch_up_frames(&headers)?;
 
-        self.write_frames(&*file, frames)?;
+        if self.may_defer(bytes) {
+            self.defer(frames);
+        } else {
+            self.write_frames(&*file, frames)?;
+        }
         if is_transactional {
             self.track_transactions(&headers, batches.clone());
         }
@@ -325,6 +329,7 @@ impl Log {
         self.flush.unsynced_bytes = 0;
         self.flush.sealed.clear();
         self.flush.written_back = None;
+        self.flush.deferred = None;
         self.journaling.on_cut(is_reset);
         self.producers = self.producers.take().filter(|known| known.covers <= end && !is_reset);
         self.producer_snapshot_offset =

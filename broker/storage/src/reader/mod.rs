@@ -136,6 +136,17 @@ impl LogReader {
     /// # Errors
     /// If `from` is outside the log, or the data is damaged, unreadable, or not in memory.
     pub fn read(&self, from: Offset, max_bytes: usize, below: Offset, residency: Residency) -> Result<Slice> {
+        self.shared.on_read();
+        self.read_frames(from, max_bytes, below, residency)
+    }
+
+    fn read_frames(
+        &self,
+        from: Offset,
+        max_bytes: usize,
+        below: Offset,
+        residency: Residency,
+    ) -> Result<Slice> {
         loop {
             let Some(segment) = self.find_segment(from, below)? else {
                 return Ok(Slice { frames: Vec::new(), bytes: 0, next_offset: from });
@@ -157,7 +168,7 @@ impl LogReader {
         if end <= self.log_start() {
             return Ok(None);
         }
-        let slice = self.read(Offset(end.0 - 1), 1, end, residency)?;
+        let slice = self.read_frames(Offset(end.0 - 1), 1, end, residency)?;
         let frame = slice.frames.first().and_then(|frames| FrameHeader::parse(frames).ok());
         Ok(frame.map(|header| (header.next_offset(), header.chain)))
     }

@@ -56,7 +56,10 @@ impl LogReader {
         let next = scrub.next.max(self.log_start());
         let found = segments.partition_point(|segment| segment.end() <= next);
         // The last segment may be appended to meanwhile, but its committed part never changes.
-        let below = (found + 1 == segments.len()).then(|| self.high_watermark());
+        let below = (found + 1 == segments.len()).then(|| {
+            let high_watermark = self.high_watermark();
+            segments[found].deferred().map_or(high_watermark, |deferred| deferred.offset.min(high_watermark))
+        });
         let Some(segment) = segments.get(found).filter(|_| below.is_none_or(|below| next < below)) else {
             return Ok(ScrubStepResult { bytes: 0, rest: None });
         };

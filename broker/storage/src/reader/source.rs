@@ -5,11 +5,12 @@ use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use quire_protocol::frame::{self, FrameError, FrameHeader};
 use quire_protocol::ids::Offset;
 
 use super::{Residency, Result, Slice};
+use crate::deferred::DeferredFrames;
 use crate::disk::DiskFile;
 use crate::error::ReadError;
 use crate::frames::{self, FrameCursor, FrameSource, WalkError};
@@ -34,26 +35,29 @@ pub(super) struct SegmentView<'a> {
     pub(super) recent_from: u64,
     /// The segment's map, if files can be mapped and this one is open.
     pub(super) map: Option<Mapping>,
+    /// The frames that the file lacked when the read started.
+    deferred: Option<Arc<DeferredFrames>>,
 }
 
 impl FrameSource for SegmentView<'_> {
     type Error = ReadError;
 
     fn bytes(&self, range: Range<u64>) -> Result<Bytes> {
-        let map = self.map.as_ref();
-        let is_recent = range.start >= self.recent_from;
-        // A few recent pages are read whether they are resident or not, so asking would only add a system call.
-        let is_small_tail = is_recent && range.end - range.start <= SEEK_CHUNK_BYTES;
-        if !is_small_tail && let Some(bytes) = map.and_then(|map| map.resident_slice(range.clone())) {
-            return Ok(bytes);
+        let Some(deferred) = self.deferred.as_ref().filter(|deferred| deferred.position < range.end) else {
+            return self.file_bytes(range);
+        };
+
+        let mut bytes = BytesMut::with_capacity((range.end - range.start) as usize);
+        if range.start < deferred.position {
+            let written = self.file_bytes(range.start..deferred.position)?;
+            // Another process has truncated the file.
+            if (written.len() as u64) < deferred.position - range.start {
+                return Ok(written);
+            }
+            bytes.extend_from_slice(&written);
         }
-        if !is_recent && self.residency == Residency::Resident {
-            return Err(ReadError::NotResident);
-        }
-        if let Some(bytes) = map.and_then(|map| map.slice(range.clone())) {
-            return Ok(bytes);
-        }
-        self.read(range).map_err(|error| self.io_error(error))
+        deferred.copy_to(&range, &mut bytes);
+        Ok(bytes.freeze())
     }
 }
 
@@ -65,7 +69,8 @@ impl<'a> SegmentView<'a> {
     ) -> Result<SegmentView<'a>> {
         let end = segment.position();
         let recent_from = segment.recent_position(shared.recent_from());
-        let mut source = SegmentView { shared, segment, residency, end, recent_from, map: None };
+        let deferred = segment.deferred();
+        let mut source = SegmentView { shared, segment, residency, end, recent_from, map: None, deferred };
         let is_recent = recent_from < end;
         if residency == Residency::Any && !is_recent {
             shared.open_old_segment(segment).map_err(|error| source.io_error(error))?;
@@ -91,7 +96,7 @@ impl<'a> SegmentView<'a> {
         residency: Residency,
     ) -> SegmentView<'a> {
         let end = segment.position();
-        SegmentView { shared, segment, residency, end, recent_from: end, map: None }
+        SegmentView { shared, segment, residency, end, recent_from: end, map: None, deferred: None }
     }
 
     /// Reads whole frames, starting with the one that holds `from`.
@@ -257,6 +262,23 @@ impl<'a> SegmentView<'a> {
 
     pub(super) fn cursor_at(&self, start: u64) -> FrameCursor<'_, Self> {
         FrameCursor::new(self, start..self.end, SEEK_CHUNK_BYTES)
+    }
+
+    fn file_bytes(&self, range: Range<u64>) -> Result<Bytes> {
+        let map = self.map.as_ref();
+        let is_recent = range.start >= self.recent_from;
+        // A few recent pages are read whether they are resident or not, so asking would only add a system call.
+        let is_small_tail = is_recent && range.end - range.start <= SEEK_CHUNK_BYTES;
+        if !is_small_tail && let Some(bytes) = map.and_then(|map| map.resident_slice(range.clone())) {
+            return Ok(bytes);
+        }
+        if !is_recent && self.residency == Residency::Resident {
+            return Err(ReadError::NotResident);
+        }
+        if let Some(bytes) = map.and_then(|map| map.slice(range.clone())) {
+            return Ok(bytes);
+        }
+        self.read(range).map_err(|error| self.io_error(error))
     }
 
     fn read(&self, range: Range<u64>) -> io::Result<Bytes> {

@@ -5,6 +5,7 @@ mod compacting;
 mod compaction;
 mod crash;
 mod creation;
+mod direct;
 mod failed_syncs;
 mod faults;
 mod floor;

@@ -22,8 +22,10 @@ pub fn leader_log(lens: &[usize]) -> Harness {
     leader
 }
 
+/// With an odd seed, the follower leaves its larger appends to its syncs.
 fn empty_follower(seed: u64) -> Harness {
-    Harness::new(SimDisk::new(seed), small_options())
+    let direct_bytes_min = if seed % 2 == 1 { 300 } else { u64::MAX };
+    Harness::new(SimDisk::new(seed), LogOptions { direct_bytes_min, ..small_options() })
 }
 
 /// Appends frames unchanged, allocating space as needed.

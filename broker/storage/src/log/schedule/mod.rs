@@ -13,6 +13,7 @@ use quire_protocol::ids::{Offset, Timestamp};
 use quire_protocol::limits;
 
 use self::state::{AllocationStatus, Deletion, DueJob, SpaceJob};
+use super::direct::Deferral;
 use super::{ActiveSegment, Log};
 use crate::checkpoint::{CLEAN_MARKER_NAME, Checkpoint};
 use crate::disk::DiskFile;
@@ -85,6 +86,8 @@ pub(super) struct FlushState {
     pub(super) written_back: Option<u64>,
     /// The log is idle, and closes its files once they are synced.
     pub(super) closes_files: bool,
+    /// Set from an append that is left to a sync until that sync has ended.
+    pub(super) deferred: Option<Deferral>,
 }
 
 /// The file of a sealed segment that still needs a sync.
@@ -112,6 +115,13 @@ impl Log {
         }
         if self.is_truncating() || self.is_corrupt() {
             self.cancel_compaction();
+        }
+        // Deferred frames come first, because appends wait for them, and a cut reads the file.
+        if self.flush.deferred.is_some()
+            && !self.is_poisoned()
+            && let Some(sync) = self.next_sync()
+        {
+            return Some(Job::sync(sync));
         }
         // The owner waits for a requested cut, so it runs even on a corrupt log.
         if self.is_corrupt() && !self.is_truncating() {
@@ -185,7 +195,10 @@ impl Log {
     /// Applies the result of a job.
     pub fn complete(&mut self, done: JobDone) -> JobEffects {
         match done.outcome {
-            Outcome::Synced { point, bytes, result } => self.on_sync_result(point, bytes, result),
+            Outcome::Synced { point, bytes, result } => {
+                let space = self.end_direct_write();
+                JobEffects { space, ..self.on_sync_result(point, bytes, result) }
+            }
             Outcome::Journaled { point, bytes, deadline } => self.on_journal_result(point, bytes, deadline),
             Outcome::WrittenBack { result } => self.end_sync(result).unwrap_or_default(),
             Outcome::Maintenance { result } => self.on_maintenance_result(result.map(|done| *done)),
@@ -325,6 +338,7 @@ impl Log {
         self.journaling.on_sync_started(true);
         Some(SyncWork {
             shared: Arc::clone(&self.shared),
+            direct: self.take_direct_write(),
             files: self.unsynced_files(),
             point: self.tail,
             bytes: self.flush.unsynced_bytes,
@@ -390,7 +404,10 @@ impl Log {
             self.maintenance.allocation.is_for_append = true;
             return Some(MaintenanceWork::Checkpoint(self.checkpoint_work(true)));
         }
-        if self.maintenance.due.remove(DueJob::Seal) && self.has_frames_in_last_segment() {
+        if self.flush.deferred.is_none()
+            && self.maintenance.due.remove(DueJob::Seal)
+            && self.has_frames_in_last_segment()
+        {
             return Some(self.roll_work(0));
         }
         if self.is_growth_due() {

@@ -40,6 +40,7 @@ impl Log {
             (
                 Job::sync(SyncWork {
                     shared,
+                    direct: None,
                     files: vec![file],
                     point: end,
                     bytes: end.position - start,
