@@ -218,7 +218,8 @@ proptest! {
         prop_assert_eq!(cut_at, Some(end));
         follower.frames.retain(|frame| frame.header.next_offset() <= end);
         prop_assert_eq!(follower.log.end_offset(), end);
-        if to < leader.end() {
+        let last_len = leader.frames.last().expect("at least one").bytes.len() as u64;
+        if to < leader.end() || last_len >= follower.options.direct_bytes_min {
             follower.durable_end = end;
         }
         prop_assert_eq!(follower.log.durable_end(), follower.durable_end);
