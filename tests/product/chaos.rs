@@ -1,9 +1,11 @@
 //! Kills, pauses, partitions, slows and restarts real brokers under load, then checks the client history and
 //! the replicas. `QUIRE_CHAOS=full` runs all rounds.
 
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use futures_util::future::try_join_all;
 use quire::drill::availability::percentile;
 use quire::drill::cluster::Node;
 use quire::drill::relay::Conditions;
@@ -140,40 +142,97 @@ async fn power_loss_of_one() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow; needs root and loop devices"]
 async fn power_loss_of_all() -> Result<()> {
-    let folders = [tempfile::tempdir()?, tempfile::tempdir()?, tempfile::tempdir()?];
-    let mut disks = Vec::new();
-    for folder in &folders {
-        disks.push(LossyDisk::new(folder.path(), 512 * MIB)?);
+    let folder = tempfile::tempdir()?;
+    let (mut disks, mut trial) = start_on_lossy_disks(folder.path(), "power loss of all", 7).await?;
+    for _ in 0..rounds(8, 30) {
+        sleep(trial.random_duration(ms(100), ms(1000))).await;
+        cut_all_power_and_restart(&mut trial, &mut disks).await?;
     }
-    let mut trial = Trial::start("power loss of all", 7, |setup, _| {
+    trial.finish().await?;
+    Ok(())
+}
+
+/// Followers write large batches past the page cache. Each broker is killed in turn at the end, so that a follower's copy is read.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow; needs root and loop devices"]
+async fn power_loss_of_all_during_large_writes() -> Result<()> {
+    let value_of = |number: usize| format!("{number:07}").repeat(43_000);
+    let folder = tempfile::tempdir()?;
+    let (mut disks, mut trial) = start_on_lossy_disks(folder.path(), "power loss in bulk", 0x71).await?;
+    trial.client.admin().create_topic(NewTopic::new("large").replicas(3)).await?;
+    let producer = trial.client.producer().delivery_timeout(Duration::from_secs(120)).build();
+
+    let mut sent = 0;
+    for _ in 0..rounds(3, 30) {
+        let mut deliveries = Vec::new();
+        for number in sent..sent + 30 {
+            deliveries.push(producer.enqueue("large", Record::new("k", value_of(number))).await?);
+        }
+        sent += deliveries.len();
+
+        let in_flight = deliveries.split_off(1 + trial.random_below(10) as usize);
+        try_join_all(deliveries).await?;
+        cut_all_power_and_restart(&mut trial, &mut disks).await?;
+        try_join_all(in_flight).await?;
+    }
+
+    for broker in BROKERS {
+        trial
+            .wait_for_topic("large", "a replica is out of sync", |it| it[0].in_sync_replicas.len() == 3)
+            .await?;
+        trial.node(broker)?.kill()?;
+        let mut consumer = trial.client.consumer().topic("large").build().await?;
+        for number in 0..sent {
+            let record = consumer.next().await.context("a record is missing")??;
+            ensure!(
+                record.value == Some(value_of(number).into()),
+                "record {number} differs without {broker}"
+            );
+        }
+        trial.heal().await?;
+    }
+    trial.finish().await?;
+    Ok(())
+}
+
+async fn start_on_lossy_disks(
+    folder: &Path,
+    name: &'static str,
+    seed: u64,
+) -> Result<(Vec<LossyDisk>, Trial)> {
+    let mut disks = Vec::new();
+    for broker in BROKERS {
+        disks.push(LossyDisk::new(&folder.join(broker.to_string()), 512 * MIB)?);
+    }
+    let trial = Trial::start(name, seed, |setup, _| {
         setup.data =
             BROKERS.into_iter().zip(&disks).map(|(id, disk)| (id, disk.path().join("broker"))).collect();
     })
     .await?;
-    for _ in 0..rounds(8, 30) {
-        sleep(trial.random_duration(ms(100), ms(1000))).await;
-        trial.start_fault("all lose power");
-        for (broker, disk) in BROKERS.into_iter().zip(&disks) {
-            disk.cut_power(trial.node(broker)?.pid())?;
-        }
-        for broker in BROKERS {
-            trial.node(broker)?.kill()?;
-        }
-        for disk in &mut disks {
-            disk.restore_power()?;
-        }
-        let begin = trial.random_below(3) as u32;
-        let step = 1 + trial.random_below(2) as u32;
-        for place in 0..3 {
-            let broker = BrokerId((begin + place * step) % 3 + 1);
-            trial.node(broker)?.start()?;
-            sleep(trial.random_duration(ms(0), ms(300))).await;
-        }
-        trial.cluster.heal().await?;
-        trial.wait_for_writes().await?;
+    Ok((disks, trial))
+}
+
+async fn cut_all_power_and_restart(trial: &mut Trial, disks: &mut [LossyDisk]) -> Result<()> {
+    trial.start_fault("all lose power");
+    for (broker, disk) in BROKERS.into_iter().zip(&*disks) {
+        disk.cut_power(trial.node(broker)?.pid())?;
     }
-    trial.finish().await?;
-    Ok(())
+    for broker in BROKERS {
+        trial.node(broker)?.kill()?;
+    }
+    for disk in disks {
+        disk.restore_power()?;
+    }
+
+    let begin = trial.random_below(3) as u32;
+    let step = 1 + trial.random_below(2) as u32;
+    for place in 0..3 {
+        let broker = BrokerId((begin + place * step) % 3 + 1);
+        trial.node(broker)?.start()?;
+        sleep(trial.random_duration(ms(0), ms(300))).await;
+    }
+    trial.cluster.heal().await?;
+    trial.wait_for_writes().await.map(drop)
 }
 
 /// A leader's syncs fail: the affected writes are not acknowledged, leadership moves, and the logs are
