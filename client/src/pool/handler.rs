@@ -142,9 +142,8 @@ impl HandlerError {
         HandlerError::new(&*error.into(), NextStep::DeadLetter)
     }
 
-    /// For the command line, which stops after a number of records: a share group gets the record back as it was.
-    #[doc(hidden)]
-    pub fn not_started() -> HandlerError {
+    /// A share group gets the record back as it was.
+    pub(super) fn not_started() -> HandlerError {
         HandlerError { message: "the handler did not start".into(), next_step: NextStep::Return }
     }
 

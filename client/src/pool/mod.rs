@@ -27,7 +27,9 @@ pub use error::PoolError;
 pub use handler::{Attempt, HandlerError};
 pub(crate) use handler::{JobRecords, NextStep};
 pub(crate) use unfinished::record_bytes;
-pub(crate) use worker::{JOB_RECORDS_MAX, JOB_TIME_TARGET, JobEnd, JobFactory, JobReport, job_factory};
+pub(crate) use worker::{
+    JOB_RECORDS_MAX, JOB_TIME_TARGET, JobEnd, JobFactory, JobReport, bulk_job_factory, job_factory,
+};
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};

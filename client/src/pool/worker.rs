@@ -51,6 +51,31 @@ where
     Box::new(move |records| Box::pin(run_job(handler.clone(), Arc::clone(&group), records, timeout)))
 }
 
+/// For a handler that takes all records of a job, and returns how many it has finished, from the first on. It has no time limit.
+pub(crate) fn bulk_job_factory<H, F>(handler: H, group: &str) -> JobFactory
+where
+    H: FnOnce(Vec<Attempt>) -> F + Clone + Send + 'static,
+    F: Future<Output = usize> + Send + 'static,
+{
+    let group: Arc<str> = group.into();
+    Box::new(move |records| {
+        let (handler, group) = (handler.clone(), Arc::clone(&group));
+        Box::pin(async move {
+            let started = Instant::now();
+            let (indexes, attempts): (Vec<_>, Vec<_>) = (0..records.len())
+                .filter_map(|index| Some((index, Attempt::in_job(&group, &records, index)?)))
+                .unzip();
+
+            let unfinished = indexes.get(handler(attempts).await).copied();
+            JobEnd::Ended(JobReport {
+                done: unfinished.unwrap_or(records.len()),
+                error: unfinished.map(|_| HandlerError::not_started()),
+                elapsed: started.elapsed(),
+            })
+        })
+    })
+}
+
 /// Processes records until one fails or waits, or until the job has taken much longer than planned.
 async fn run_job<H, F>(handler: H, group: Arc<str>, records: JobRecords, timeout: Duration) -> JobEnd
 where
@@ -141,6 +166,13 @@ mod tests {
             summary(run_job(handler, "g".into(), records(5), Duration::MAX).await),
             (2, Some("the handler panicked: offset 2".into()))
         );
+    }
+
+    #[tokio::test]
+    async fn bulk_job_returns_the_first_record_that_its_handler_has_not_finished() {
+        let run = bulk_job_factory(async |attempts: Vec<Attempt>| attempts.len().min(3), "g");
+        assert_eq!(summary(run(records(3)).await), (3, None));
+        assert_eq!(summary(run(records(5)).await), (3, Some("the handler did not start".into())));
     }
 
     #[tokio::test(start_paused = true)]

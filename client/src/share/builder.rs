@@ -14,7 +14,8 @@ use crate::error::Error;
 use crate::group::membership::{Membership, Settings};
 use crate::group::{MissingTopics, random_member_id};
 use crate::pool::{
-    Attempt, HandlerError, JobFactory, PoolError, PoolHandle, PoolStats, WorkerPool, job_factory,
+    Attempt, HandlerError, JobFactory, PoolError, PoolHandle, PoolStats, WorkerPool, bulk_job_factory,
+    job_factory,
 };
 use crate::retry::{Backoff, Jitter, with_retries};
 use crate::time::clock::bounded;
@@ -78,6 +79,7 @@ impl Client {
         };
         let limits = Limits {
             workers: 1,
+            is_bulk: false,
             backoff: None,
             attempt_timeout: Duration::from_secs(3600),
             drain_timeout: Duration::from_secs(25),
@@ -216,6 +218,22 @@ impl ShareGroupBuilder {
         F: Future<Output = Result<(), HandlerError>> + Send + 'static,
     {
         let job_factory = job_factory(handler, &self.settings.group, self.limits.attempt_timeout);
+        Ok(self.start_driver(job_factory)?.0)
+    }
+
+    /// For the command line, which writes many records at once. Like [`ShareGroupBuilder::build`], but the handler gets several
+    /// records, and returns how many it has finished, from the first on. The others are delivered again, and their deliveries do not
+    /// count. A slow handler holds one record for each worker, and a quick one holds more.
+    #[doc(hidden)]
+    pub fn build_in_bulk<H, F>(mut self, handler: H) -> Result<WorkerPool, PoolError>
+    where
+        H: FnOnce(Vec<Attempt>) -> F + Clone + Send + 'static,
+        F: Future<Output = usize> + Send + 'static,
+    {
+        self.limits.is_bulk = true;
+        // A reader that pauses, such as a pager, fails no record.
+        self.limits.attempt_timeout = bounded(Duration::MAX);
+        let job_factory = bulk_job_factory(handler, &self.settings.group);
         Ok(self.start_driver(job_factory)?.0)
     }
 

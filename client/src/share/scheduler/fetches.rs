@@ -19,7 +19,7 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(100);
 /// Beyond one record for each worker, the member takes as many as it has finished in this time.
 const READ_AHEAD_TIME: Duration = Duration::from_millis(10);
 /// Half of a partition's default limit of locks, so that one member does not hold them all.
-const READ_AHEAD_RECORDS_MAX: usize = 1000;
+pub(super) const READ_AHEAD_RECORDS_MAX: usize = 1000;
 const READ_AHEAD_BYTES_MAX: usize = 16 << 20;
 
 /// Counts the records that were finished lately.
@@ -69,7 +69,7 @@ impl Scheduler {
         let sessions = || self.sessions.iter().filter(|(_, session)| session.can_fetch());
         let with_backlog = sessions().filter(|(_, session)| session.has_backlog).count();
         let requested: usize = self.sessions.values().map(|session| session.requested).sum();
-        let free_workers = self.limits.workers.saturating_sub(self.jobs.len() + self.queue.len());
+        let free_workers = self.free_workers().saturating_sub(self.queue.len());
 
         // Workers that have each finished one record at the same moment are not quick. The size of a job shows a quick handler even if
         // a distant leader keeps the member from finishing many records.

@@ -29,12 +29,16 @@ use crate::retry::{Backoff, Jitter};
 use crate::time::clock::bounded;
 
 use super::decoder::{AcquiredPartition, Delivery};
-use fetches::RecentRecords;
+use fetches::{READ_AHEAD_RECORDS_MAX, RecentRecords};
 use routes::Route;
 use session::{Acknowledgement, Decision, Session, SessionState};
 
 /// Records that have waited this long for a worker are returned, so that other members can have them.
 const QUEUE_TIME_MAX: Duration = Duration::from_millis(100);
+/// A bulk job takes as many records as its handler finishes in this time, because each job costs a request and a sync.
+const BULK_JOB_TIME_TARGET: Duration = Duration::from_millis(10);
+/// The next job's records are fetched while one job runs.
+const BULK_JOB_RECORDS_MAX: usize = READ_AHEAD_RECORDS_MAX / 2;
 /// The pauses before a failed session is opened again, and before the next fetch after an error.
 const RETRY_BACKOFF: Backoff = Backoff { first: Duration::from_millis(100), longest: Duration::from_secs(1) };
 /// A lock is renewed this many times within its duration, so that a late renewal does not lose it.
@@ -48,6 +52,8 @@ const DEFAULT_JITTER: f64 = 0.2;
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Limits {
     pub workers: usize,
+    /// Whether the handler takes all records of a job at once. Each of those records then occupies a worker.
+    pub is_bulk: bool,
     /// `None` for the default pauses.
     pub backoff: Option<Backoff>,
     pub attempt_timeout: Duration,
@@ -319,8 +325,12 @@ impl Scheduler {
     pub(super) fn on_job_ended(&mut self, now: Instant, id: JobId, report: JobReport) {
         let JobReport { done, error, elapsed } = report;
         let started = done + usize::from(error.is_some());
-        let fitting = JOB_TIME_TARGET.as_nanos() * started as u128 / elapsed.as_nanos().max(1);
-        self.job_records = (fitting as usize).clamp(1, (2 * self.job_records).min(JOB_RECORDS_MAX));
+        let (time_target, records_max) = match self.limits.is_bulk {
+            true => (BULK_JOB_TIME_TARGET, BULK_JOB_RECORDS_MAX),
+            false => (JOB_TIME_TARGET, JOB_RECORDS_MAX),
+        };
+        let fitting = time_target.as_nanos() * started as u128 / elapsed.as_nanos().max(1);
+        self.job_records = (fitting as usize).clamp(1, (2 * self.job_records).min(records_max));
 
         let job = self.finish_job(now, id, done, started);
         if let Some(error) = error
@@ -461,10 +471,11 @@ impl Scheduler {
     fn start_jobs(&mut self, now: Instant) {
         while self.phase == Phase::Running
             && !self.is_paused
-            && self.jobs.len() < self.limits.workers
+            && self.free_workers() > 0
             && !self.queue.is_empty()
         {
-            let count = self.job_records.min(self.queue.len());
+            let count_min = if self.limits.is_bulk { self.free_workers() } else { 1 };
+            let count = self.job_records.max(count_min).min(self.queue.len());
             self.queued_bytes -= self.queue.range(..count).map(|queued| queued.lock.bytes).sum::<usize>();
             let (locks, records): (Vec<_>, Vec<_>) =
                 self.queue.drain(..count).map(|queued| (Some(queued.lock), queued.delivery)).unzip();
@@ -475,6 +486,11 @@ impl Scheduler {
             self.actions.push(Action::Run(id, Arc::clone(&records)));
             self.jobs.insert(id, Job { records, locks, started_at: now });
         }
+    }
+
+    fn free_workers(&self) -> usize {
+        let busy = if self.limits.is_bulk { self.records_in_jobs } else { self.jobs.len() };
+        self.limits.workers.saturating_sub(busy)
     }
 
     fn return_queued_records(&mut self, now: Instant) {

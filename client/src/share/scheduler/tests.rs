@@ -43,6 +43,7 @@ impl Fixture {
     fn new(workers: usize, brokers: u32) -> Fixture {
         let limits = Limits {
             workers,
+            is_bulk: false,
             backoff: None,
             attempt_timeout: 100 * SECOND,
             drain_timeout: 25 * SECOND,
@@ -175,6 +176,30 @@ impl Fixture {
     fn take_kinds(&mut self) -> Vec<Kind> {
         self.acknowledged.drain(..).map(|(_, _, kind)| kind).collect()
     }
+}
+
+#[test]
+fn bulk_jobs_grow_only_while_the_handler_is_quick() {
+    let mut fixture = Fixture::new(64, 1);
+    fixture.scheduler.limits.is_bulk = true;
+    let mut run_job = |elapsed: Duration| {
+        fixture.respond(0, u32::MAX);
+        let (id, records) = fixture.running.remove(0);
+        assert!(fixture.running.is_empty(), "one job occupies all workers");
+        fixture.pass(elapsed);
+        fixture.scheduler.on_job_ended(
+            fixture.now,
+            id,
+            JobReport { done: records.len(), error: None, elapsed },
+        );
+        fixture.scheduler.on_acknowledged(fixture.now, BrokerId(0), &BTreeMap::new());
+        fixture.pass(Duration::ZERO);
+        records.len()
+    };
+
+    assert_eq!([SECOND; 3].map(&mut run_job), [64; 3]);
+    assert_eq!([Duration::from_millis(1); 20].map(&mut run_job).iter().max(), Some(&500));
+    assert_eq!([SECOND; 6].map(&mut run_job)[4..], [64; 2]);
 }
 
 #[test]
@@ -337,9 +362,11 @@ proptest! {
     /// Each step is a kind of event, a broker, and a number.
     #[test]
     fn every_record_ends_at_most_once_and_a_shutdown_ends_all(
-        workers in 1usize..5, steps in proptest::collection::vec((0..14u8, 0..3u32, 0..20u32), 0..200),
+        workers in 1usize..5, is_bulk: bool,
+        steps in proptest::collection::vec((0..14u8, 0..3u32, 0..20u32), 0..200),
     ) {
         let mut fixture = Fixture::new(workers, 3);
+        fixture.scheduler.limits.is_bulk = is_bulk;
         fixture.job_time = Duration::from_micros(1);
         for (kind, broker, number) in steps {
             match kind {

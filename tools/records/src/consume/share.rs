@@ -1,9 +1,8 @@
 //! `quire consume --share-group`: consumes as a member of a share group.
 
 use std::pin::pin;
-use std::time::Duration;
 
-use quire_client::{Attempt, Client, HandlerError, PoolError};
+use quire_client::{Attempt, Client, PoolError};
 use quire_command::connect;
 use quire_command::failure::{Exit, Failure};
 use quire_command::output::{self, counted};
@@ -14,11 +13,11 @@ use super::losses::EarlierLosses;
 use super::{ConsumeArgs, OutputFormat, ReadRange, RecordSelection, RecordWriter, StopReason, note_stop};
 use crate::stdout_buffer::StdoutBuffer;
 
-/// The most records that are written at once, and so the most that wait while standard output is blocked.
-const RECORDS_PER_WRITE: usize = 64;
+/// The records that a member holds while standard output is slow. While the output keeps up, the member takes more at once.
+const WORKERS: usize = 64;
 
-/// A record, and the sender that accepts it. Dropping the sender gives the record back to the group.
-type PendingRecord = (Attempt, oneshot::Sender<()>);
+/// Records, and the sender that accepts a number of them, from the first on. The group gets the others back.
+type Job = (Vec<Attempt>, oneshot::Sender<usize>);
 
 /// Consumes until stopped or `--count` is reached, and accepts the records that are written to standard output.
 pub(super) async fn consume(
@@ -32,26 +31,25 @@ pub(super) async fn consume(
     topic.map_err(|error| connect::topic_failure(&args.topic, error))?;
 
     let losses = EarlierLosses::fetch(client, group, &args.topic).await;
-    let (sender, records) = mpsc::channel(RECORDS_PER_WRITE);
-    let handler = async move |record: Attempt| {
+    let (sender, jobs) = mpsc::channel(WORKERS);
+    let handler = async move |records: Vec<Attempt>| {
         let (accept, accepted) = oneshot::channel();
-        let _ = sender.send((record, accept)).await;
-        accepted.await.map_err(|_| HandlerError::not_started())
+        let _ = sender.send((records, accept)).await;
+        accepted.await.unwrap_or(0)
     };
-    let workers = args.count.map_or(RECORDS_PER_WRITE, |count| count.min(RECORDS_PER_WRITE as u64) as usize);
+    let workers = args.count.map_or(WORKERS, |count| count.min(WORKERS as u64) as usize);
     // Handle signals before joining, so that the member always leaves the group.
     let mut stop = StopSignals::listen_with_hangup()?;
     let member =
         client.share_group(group).topics([&args.topic]).workers(workers).client_name("quire consume");
-    // A reader that pauses, such as a pager, fails no record.
-    let member = member.attempt_timeout(Duration::MAX).build(handler).map_err(member_failure)?;
+    let member = member.build_in_bulk(handler).map_err(member_failure)?;
     let handle = member.handle();
 
     let form = OutputFormat::new(args.format.as_ref(), args.json, args.parse_json);
     let mut writer = RecordWriter::with_output(form, StdoutBuffer::default());
     let mut running = pin!(member.run_until(std::future::pending::<()>()));
     let ending = tokio::select! {
-        ending = write_records(records, &mut writer, args, selection, &mut stop) => ending,
+        ending = write_records(jobs, &mut writer, args, selection, &mut stop) => ending,
         Err(error) = &mut running => return Err(member_failure(error)),
     };
 
@@ -86,46 +84,43 @@ pub(super) async fn consume(
 }
 
 async fn write_records(
-    mut records: mpsc::Receiver<PendingRecord>,
+    mut jobs: mpsc::Receiver<Job>,
     writer: &mut RecordWriter<StdoutBuffer>,
     args: &ConsumeArgs,
     selection: &RecordSelection,
     stop: &mut StopSignals,
 ) -> Result<StopReason, Failure> {
-    let mut received = Vec::new();
     loop {
-        tokio::select! {
+        let (records, accept) = tokio::select! {
             biased;
             () = stop.stop() => return Ok(StopReason::Interrupted),
             () = output::stdout_closed() => return Err(Failure::OutputClosed),
             // The channel closes only when the member has failed, and the caller reports that.
-            1.. = records.recv_many(&mut received, RECORDS_PER_WRITE) => {}
-        }
+            Some(job) = jobs.recv() => job,
+        };
 
-        let mut written = Vec::new();
-        for (record, accept) in received.drain(..) {
+        // The count of written records after each of the job's records.
+        let mut counts = Vec::with_capacity(records.len());
+        for record in &records {
             if args.count == Some(writer.records) {
                 break;
             }
-            let selected = selection.select(&record).await;
+            let selected = selection.select(record).await;
             if selection.was_registry_unavailable() {
                 return Err(Failure::failed("the schema registry is unavailable")
                     .hint("the group delivers this record again"));
             }
             if let Some(decoded) = selected {
-                writer.write(&record, &decoded)?;
+                writer.write(record, &decoded)?;
                 writer.out.end_record();
             }
-            written.push((writer.records, accept));
+            counts.push(writer.records);
         }
 
         // An interrupted write may have passed some of the records on.
         let drained = writer.out.drain(stop).await;
         let passed_on = writer.records - writer.out.pending_records();
-        written
-            .into_iter()
-            .filter(|(count, _)| *count <= passed_on)
-            .for_each(|(_, accept)| _ = accept.send(()));
+        let _ = accept.send(counts.partition_point(|count| *count <= passed_on));
         if !drained? {
             return Ok(StopReason::Interrupted);
         }
