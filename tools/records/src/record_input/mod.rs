@@ -1,10 +1,11 @@
 //! Turns lines into records: plain lines, one JSON object a line, or CSV.
 
+mod arena;
 mod csv;
 mod kcat;
 mod outline;
 
-use std::io::{BufRead, Read};
+use std::io::{BufRead, ErrorKind};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -19,6 +20,7 @@ use quire_protocol::limits;
 use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 
+use arena::Arena;
 pub use csv::{CsvArgs, CsvInput};
 use outline::JsonOutline;
 
@@ -76,6 +78,7 @@ pub struct RecordInput {
     reader: Box<dyn BufRead + Send>,
     line: u64,
     buffer: Vec<u8>,
+    arena: Arena,
     ended: bool,
     keep_cr: bool,
     encoded_parts: Vec<RecordPart>,
@@ -95,6 +98,7 @@ impl RecordInput {
             reader,
             line: 0,
             buffer: Vec::new(),
+            arena: Arena::default(),
             ended: false,
             keep_cr: false,
             encoded_parts: Vec::new(),
@@ -132,36 +136,42 @@ impl RecordInput {
             if has_schema && self.line == 1 && self.buffer.starts_with(BYTE_ORDER_MARK) {
                 self.buffer.drain(..BYTE_ORDER_MARK.len());
             }
-            let mut is_dumped = false;
+            let mut origin = Origin::default();
             let record = match &self.format {
                 LineFormat::Lines { key_separator: None }
                     if self.encoded_parts.contains(&RecordPart::Value) =>
                 {
-                    parse_json_line(&self.buffer)?
+                    parse_json_line(&self.buffer, &mut self.arena)?
                 }
                 LineFormat::Lines { key_separator } => {
-                    parse_plain_line(&self.buffer, key_separator.as_deref())?
+                    parse_plain_line(&self.buffer, key_separator.as_deref(), &mut self.arena)?
                 }
                 LineFormat::Ndjson | LineFormat::NdjsonWithPartitions => {
-                    let parsed = parse_ndjson_line(strip_bom(&self.buffer, self.line), &self.encoded_parts)?;
-                    is_dumped = matches!(parsed, Some((_, true)));
-                    parsed.map(|(record, _)| record)
+                    let line = strip_bom(&self.buffer, self.line);
+                    let Some(parsed) = parse_ndjson_line(line, &self.encoded_parts, &mut self.arena)? else {
+                        continue;
+                    };
+                    origin = parsed.1;
+                    Some(parsed.0)
                 }
             };
             if let Some(record) = record {
                 let note = self.input_warning(&record);
                 let has_partition = self.format == LineFormat::NdjsonWithPartitions;
-                let partition =
-                    has_partition.then(|| parse_partition(strip_bom(&self.buffer, self.line))).transpose()?;
-                let original_partition = match is_dumped && record.key.is_some() {
-                    true => parse_partition(strip_bom(&self.buffer, self.line)).ok(),
+                // Parsing the line again gives the error, or the partition of kcat's format.
+                let named = || {
+                    origin.partition.map_or_else(|| parse_partition(strip_bom(&self.buffer, self.line)), Ok)
+                };
+                let partition = has_partition.then(named).transpose()?;
+                let original_partition = match origin.is_dumped && record.key.is_some() {
+                    true => named().ok(),
                     false => None,
                 };
                 return Ok(Some(InputRecord {
                     line: self.line,
                     record,
                     partition,
-                    is_dumped,
+                    is_dumped: origin.is_dumped,
                     original_partition,
                     note,
                 }));
@@ -248,16 +258,24 @@ impl RecordInput {
     fn next_line(&mut self) -> Result<bool, LineError> {
         self.buffer.clear();
         self.line += 1;
-        let most = limits::INPUT_LINE_BYTES_MAX as u64 + 1;
-        let length = self
-            .reader
-            .by_ref()
-            .take(most)
-            .read_until(b'\n', &mut self.buffer)
-            .map_err(LineError::unreadable)?;
+        let most = limits::INPUT_LINE_BYTES_MAX + 1;
+        // `BufRead::read_until` does the same without vector instructions.
+        while self.buffer.last() != Some(&b'\n') && self.buffer.len() < most {
+            let buffered = match self.reader.fill_buf() {
+                Ok([]) => break,
+                Ok(buffered) => &buffered[..buffered.len().min(most - self.buffer.len())],
+                Err(error) if error.kind() == ErrorKind::Interrupted => continue,
+                Err(error) => return Err(LineError::unreadable(error)),
+            };
+            let taken = memchr::memchr(b'\n', buffered).map_or(buffered.len(), |at| at + 1);
+            self.buffer.extend_from_slice(&buffered[..taken]);
+            self.reader.consume(taken);
+        }
+
+        let length = self.buffer.len();
         if self.buffer.pop_if(|last| *last == b'\n').is_some() {
             self.buffer.pop_if(|last| *last == b'\r' && !self.keep_cr);
-        } else if length as u64 == most {
+        } else if length == most {
             return Err(LineError::new(
                 format!("longer than {} MiB", limits::INPUT_LINE_BYTES_MAX >> 20),
                 "no record is that large; check that the input is lines of text",
@@ -283,6 +301,15 @@ impl Iterator for RecordInput {
 /// Timestamps before this, in 1973, are more likely to count seconds since 1970 than milliseconds.
 const PLAUSIBLE_TIMESTAMP_MIN: Timestamp = Timestamp(100_000_000_000);
 const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
+
+/// The fields of an ndjson line that describe an earlier record.
+#[derive(Clone, Copy, Default)]
+struct Origin {
+    /// Whether the line has an offset.
+    is_dumped: bool,
+    /// `None` if the line has no valid partition, or has kcat's format.
+    partition: Option<u32>,
+}
 
 struct LineError {
     what: String,
@@ -325,12 +352,12 @@ fn shorten(text: &str) -> String {
 }
 
 /// Parses a line that a schema will encode. Returns `None` for a blank line.
-fn parse_json_line(line: &[u8]) -> Result<Option<Record>, LineError> {
+fn parse_json_line(line: &[u8], arena: &mut Arena) -> Result<Option<Record>, LineError> {
     let program = match line.trim_ascii() {
         b"" => return Ok(None),
         b"{" => "jq -c .",
         b"[" => "jq -c '.[]'",
-        _ => return parse_plain_line(line, None),
+        _ => return parse_plain_line(line, None, arena),
     };
     Err(LineError {
         what: "the JSON does not end on its line".to_owned(),
@@ -339,9 +366,13 @@ fn parse_json_line(line: &[u8]) -> Result<Option<Record>, LineError> {
 }
 
 /// Parses a plain line. Returns `None` for a blank line that lacks the key separator.
-fn parse_plain_line(line: &[u8], key_separator: Option<&str>) -> Result<Option<Record>, LineError> {
+fn parse_plain_line(
+    line: &[u8],
+    key_separator: Option<&str>,
+    arena: &mut Arena,
+) -> Result<Option<Record>, LineError> {
     let Some(separator) = key_separator else {
-        return Ok(Some(Record { value: Some(Bytes::copy_from_slice(line)), ..Record::default() }));
+        return Ok(Some(Record { value: Some(arena.copy(line)), ..Record::default() }));
     };
     let Some(at) = find_bytes(line, separator.as_bytes()) else {
         let is_blank = line.iter().all(u8::is_ascii_whitespace);
@@ -354,15 +385,15 @@ fn parse_plain_line(line: &[u8], key_separator: Option<&str>) -> Result<Option<R
         return if is_blank { Ok(None) } else { Err(missing()) };
     };
     Ok(Some(Record {
-        key: Some(Bytes::copy_from_slice(&line[..at])),
-        value: Some(Bytes::copy_from_slice(&line[at + separator.len()..])),
+        key: Some(arena.copy(&line[..at])),
+        value: Some(arena.copy(&line[at + separator.len()..])),
         ..Record::default()
     }))
 }
 
 /// Returns the first position of `needle`, which must not be empty.
 fn find_bytes(line: &[u8], needle: &[u8]) -> Option<usize> {
-    line.windows(needle.len()).position(|window| window == needle)
+    memchr::memchr_iter(needle[0], line).find(|at| line[*at..].starts_with(needle))
 }
 
 const NDJSON_ADVICE: &str = concat!(
@@ -375,15 +406,19 @@ fn strip_bom(text: &[u8], line: u64) -> &[u8] {
     text.strip_prefix(BYTE_ORDER_MARK).filter(|_| line == 1).unwrap_or(text)
 }
 
-/// Parses one line of JSON into a record, and returns whether the line has an offset; `None` for a blank line.
-fn parse_ndjson_line(line: &[u8], encoded: &[RecordPart]) -> Result<Option<(Record, bool)>, LineError> {
+/// Parses one line of JSON into a record. Returns `None` for a blank line.
+fn parse_ndjson_line(
+    line: &[u8],
+    encoded: &[RecordPart],
+    arena: &mut Arena,
+) -> Result<Option<(Record, Origin)>, LineError> {
     if line.iter().all(u8::is_ascii_whitespace) {
         return Ok(None);
     }
-    parse_native_ndjson(line, encoded)
+    parse_native_ndjson(line, encoded, arena)
         .or_else(|problem| {
             kcat::parse_record(line)
-                .map(|record| (record, true))
+                .map(|record| (record, Origin { is_dumped: true, partition: None }))
                 .map_err(|error| kcat_format_error(line, &error).unwrap_or(problem))
         })
         .map(Some)
@@ -407,7 +442,11 @@ fn kcat_format_error(line: &[u8], error: &serde_json::Error) -> Option<LineError
     })
 }
 
-fn parse_native_ndjson(line: &[u8], encoded: &[RecordPart]) -> Result<(Record, bool), LineError> {
+fn parse_native_ndjson(
+    line: &[u8],
+    encoded: &[RecordPart],
+    arena: &mut Arena,
+) -> Result<(Record, Origin), LineError> {
     let text = std::str::from_utf8(line).map_err(|error| {
         let column = error.valid_up_to() + 1;
         LineError::new(
@@ -430,6 +469,8 @@ fn parse_native_ndjson(line: &[u8], encoded: &[RecordPart]) -> Result<(Record, b
     let timestamp = match fields.timestamp.map(|raw| (raw.get(), raw.get().parse::<i64>())) {
         Some((_, Ok(-1))) if fields.offset.is_some() => None,
         Some((_, Ok(millis @ ..0))) if fields.offset.is_some() => Some(Timestamp(millis)),
+        // The general parser is slow. It also gets 0, because it rejects "-0".
+        Some((_, Ok(millis))) if (1..=moment::TIMESTAMP_MAX.0).contains(&millis) => Some(Timestamp(millis)),
         given => given.map(|(json, _)| parse_timestamp(json)).transpose()?,
     };
     let [key, value] = [(RecordPart::Key, fields.key_decoded), (RecordPart::Value, fields.value_decoded)]
@@ -446,12 +487,13 @@ fn parse_native_ndjson(line: &[u8], encoded: &[RecordPart]) -> Result<(Record, b
         return Err(LineError::new("no \"value\" in it", NDJSON_ADVICE));
     }
     let record = Record {
-        key: key.or(decode_field("key", fields.key, fields.key_base64.as_deref())?),
-        value: value.or(decode_field("value", fields.value, fields.value_base64.as_deref())?),
+        key: key.or(decode_field("key", fields.key, fields.key_base64.as_deref(), arena)?),
+        value: value.or(decode_field("value", fields.value, fields.value_base64.as_deref(), arena)?),
         timestamp,
-        headers: fields.headers.map(|raw| parse_headers(raw.get())).transpose()?.unwrap_or_default(),
+        headers: fields.headers.map(|raw| parse_headers(raw.get(), arena)).transpose()?.unwrap_or_default(),
     };
-    Ok((record, fields.offset.is_some()))
+    let partition = fields.partition.and_then(|raw| raw.get().parse().ok());
+    Ok((record, Origin { is_dumped: fields.offset.is_some(), partition }))
 }
 
 /// Diagnoses a line that failed to parse, such as multi-line JSON or an object with other fields.
@@ -508,8 +550,8 @@ struct NdjsonFields<'a> {
     headers: Option<&'a RawValue>,
     #[serde(rename = "topic", default)]
     _topic: serde::de::IgnoredAny,
-    #[serde(rename = "partition", default)]
-    _partition: serde::de::IgnoredAny,
+    #[serde(borrow, default, deserialize_with = "deserialize_present")]
+    partition: Option<&'a RawValue>,
     offset: Option<serde::de::IgnoredAny>,
     #[serde(borrow, default, deserialize_with = "deserialize_present")]
     key_decoded: Option<&'a RawValue>,
@@ -540,6 +582,7 @@ fn decode_field(
     name: &str,
     json: Option<&RawValue>,
     base64: Option<&str>,
+    arena: &mut Arena,
 ) -> Result<Option<Bytes>, LineError> {
     match (json, base64) {
         (None, None) => Ok(None),
@@ -553,7 +596,10 @@ fn decode_field(
             })?;
             Ok(Some(Bytes::from(bytes)))
         }
-        (Some(json), None) => json_to_bytes(json.get()),
+        (Some(json), None) => match arena.unquote(json.get()) {
+            Some(text) => Ok(Some(text)),
+            None => json_to_bytes(json.get()),
+        },
     }
 }
 
@@ -607,7 +653,7 @@ struct HeaderFields<'a> {
 }
 
 /// `{"name": value…}`, or `[{"key", "value"}…]` where names repeat.
-fn parse_headers(json: &str) -> Result<Vec<Header>, LineError> {
+fn parse_headers(json: &str, arena: &mut Arena) -> Result<Vec<Header>, LineError> {
     const ADVICE: &str = r#"give headers as {"name": "value"} or [{"key": "name", "value": "value"}]"#;
     let wrong =
         |error: &serde_json::Error| LineError::new(format!("headers: {}", format_json_error(error)), ADVICE);
@@ -624,7 +670,7 @@ fn parse_headers(json: &str) -> Result<Vec<Header>, LineError> {
     let list: Vec<HeaderFields<'_>> = serde_json::from_str(json).map_err(|error| wrong(&error))?;
     list.into_iter()
         .map(|header| {
-            let value = decode_field("value", header.value, header.value_base64.as_deref())?;
+            let value = decode_field("value", header.value, header.value_base64.as_deref(), arena)?;
             Ok(Header { key: header.key, value })
         })
         .collect()
