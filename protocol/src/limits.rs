@@ -647,10 +647,10 @@ pub const PEM_FILE_BYTES_MAX: u64 = 16 * 1024 * 1024;
 /// Largest file of reports that `quire bench compare` reads (bytes).
 pub const BENCH_REPORT_BYTES_MAX: u64 = 256 * 1024 * 1024;
 /// Records that `quire produce` parses ahead of the producer.
-pub const INPUT_RECORDS_AHEAD: usize = 1024;
+pub const INPUT_RECORDS_AHEAD: usize = 4096;
 /// Bytes of records that `quire produce` parses ahead of the producer.
 pub const INPUT_BYTES_AHEAD: usize = INPUT_LINE_BYTES_MAX;
-/// Most unacknowledged records of `quire produce`.
+/// Most unacknowledged records of `quire produce`, unless the topic has hundreds of partitions and the cluster keeps up.
 pub const PRODUCE_OUTSTANDING_RECORDS: usize = 65_536;
 /// The fewest bytes that a consumer allows the broker to send ahead for one partition.
 pub const CONSUMER_CREDIT_BYTES_MIN: u64 = 4 * 1024;

@@ -150,7 +150,7 @@ impl ProduceRun<'_> {
 
     async fn read_whole_input(&mut self) -> Result<Vec<Record>, Failure> {
         let (mut records, mut bytes) = (Vec::new(), 0);
-        while let Some(read) = self.records.recv().await {
+        while let Some(read) = self.records.next().await {
             let read = read
                 .map_err(|error| Failure::failed(format!("nothing written: {error}")).hint(error.advice))?;
             let (_, record) = self.complete_record(read);

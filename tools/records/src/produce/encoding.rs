@@ -75,11 +75,7 @@ impl RecordEncoder {
     }
 
     /// A null key and a tombstone stay null.
-    pub(super) fn encode(
-        &mut self,
-        source_name: &str,
-        mut input: InputRecord,
-    ) -> Result<InputRecord, InputError> {
+    pub(super) fn encode(&mut self, source_name: &str, input: &mut InputRecord) -> Result<(), InputError> {
         let record = &mut input.record;
         let mut ambiguity = None;
         let is_csv = self.input == Input::Csv;
@@ -144,7 +140,7 @@ impl RecordEncoder {
             );
             add_note(&mut input.note, &warning);
         }
-        Ok(input)
+        Ok(())
     }
 }
 

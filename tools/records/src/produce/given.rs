@@ -31,8 +31,7 @@ impl RecordDefaults {
     }
 
     /// Adds the headers, and the key if the record has none. A tombstone loses its value.
-    pub(super) fn apply(&self, mut input: InputRecord) -> InputRecord {
-        let record = &mut input.record;
+    pub(super) fn apply(&self, record: &mut Record) {
         if let (None, Some(key)) = (&record.key, &self.key) {
             record.key = Some(Bytes::copy_from_slice(key.as_bytes()));
         }
@@ -43,7 +42,6 @@ impl RecordDefaults {
             key: header.name.clone(),
             value: Some(Bytes::copy_from_slice(header.value.as_bytes())),
         }));
-        input
     }
 }
 
@@ -71,11 +69,12 @@ mod tests {
             header: vec!["a=b=c".parse().expect("a header")],
             tombstone: false,
         };
-        let completed = given.apply(record_from_value("v")).record;
+        let mut completed = Record::from_value("v");
+        given.apply(&mut completed);
         assert_eq!((completed.key, completed.value), (Some("k".into()), Some("v".into())));
         assert_eq!(completed.headers, [Header { key: "a".into(), value: Some("b=c".into()) }]);
-        let mut keyed = record_from_value("v");
-        keyed.record.key = Some("own".into());
-        assert_eq!(given.apply(keyed).record.key, Some("own".into()));
+        let mut keyed = Record::new("own", "v");
+        given.apply(&mut keyed);
+        assert_eq!(keyed.key, Some("own".into()));
     }
 }

@@ -1,7 +1,7 @@
 //! `quire produce`: produces lines as records, pipelined, and reports what was acknowledged.
 //!
 //! ```text
-//! reading thread ──records, bounded──► enqueue ──► deliveries, awaited in the order of the lines ──► summary
+//! reading thread ──chunks of records──► enqueue ──► deliveries, awaited in the order of the lines ──► summary
 //! ```
 
 mod conditional;
@@ -12,8 +12,10 @@ mod encoding;
 mod given;
 mod once;
 mod placement;
+mod read_ahead;
 mod survey;
 mod trace;
+mod window;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, IsTerminal};
@@ -43,7 +45,6 @@ use quire_command::signals::StopSignals;
 use quire_command::time;
 use quire_protocol::limits;
 use serde::Serialize;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
 use crate::input_source::InputSource;
 use crate::obstacles;
@@ -56,14 +57,14 @@ use encoding::RecordEncoder;
 use given::RecordDefaults;
 use once::{OnceArgs, Pending, Repeats, Stored};
 use placement::KeyPlacement;
+use read_ahead::{Parsed, ReadAhead, record_size};
 use trace::Trace;
+use window::Window;
 
 /// The longest time from enqueueing a record to its acknowledgement.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(30);
 /// The linger for input from a file, where latency does not matter. Without it, keyed records are sent in many small batches.
-const FILE_LINGER: Duration = Duration::from_millis(100);
-/// Open batches leave after so many records, so that the run never waits for a linger with all its records in flight.
-const RECORDS_PER_SEND: u64 = limits::PRODUCE_OUTSTANDING_RECORDS as u64 / 2;
+const FILE_LINGER: Duration = Duration::from_millis(500);
 /// How long an aborted run waits for in-flight records before it prints a notice.
 const WAIT_NOTICE_DELAY: Duration = Duration::from_millis(500);
 
@@ -259,13 +260,13 @@ async fn produce(
     format: InputFormat,
     encoder: RecordEncoder,
 ) -> Result<Exit, Failure> {
-    check_topic(client, args).await?;
+    let partitions = check_topic(client, args).await?;
     if args.command_line_value().is_none() && args.file.is_none() && io::stdin().is_terminal() {
         output::note("one record a line; Ctrl-D ends");
     }
     let producer = client.producer().compression(args.compression.into()).delivery_timeout(DELIVERY_TIMEOUT);
     let placement = KeyPlacement::find(client, args).await?;
-    let mut run = ProduceRun::start(args, format, encoder, producer, placement).await?;
+    let mut run = ProduceRun::start(args, format, encoder, producer, placement, partitions).await?;
     if args.condition.is_given() {
         return run.send_conditionally(client).await;
     }
@@ -315,8 +316,8 @@ async fn produce(
     }
 }
 
-/// Checks the topic and partition before reading, so that typed input is not wasted.
-async fn check_topic(client: &Client, args: &ProduceArgs) -> Result<(), Failure> {
+/// Checks the topic and partition before reading, so that typed input is not wasted. Returns the number of partitions.
+async fn check_topic(client: &Client, args: &ProduceArgs) -> Result<u32, Failure> {
     let described = client.admin().describe_topic_metadata(&args.topic).await;
     let topic = described.map_err(|error| connect::topic_failure(&args.topic, error))?;
     let partitions = topic.partitions.len() as u32;
@@ -326,7 +327,7 @@ async fn check_topic(client: &Client, args: &ProduceArgs) -> Result<(), Failure>
             let partition = PartitionIndex(partition);
             Err(SendError::UnknownPartition { topic: topic.name, partition, partitions }.into())
         }
-        None => Ok(()),
+        None => Ok(partitions),
     }
 }
 
@@ -386,21 +387,15 @@ struct ProduceRun<'a> {
     placement: KeyPlacement,
     trace: Option<Trace>,
     dump_guard: DumpGuard,
-    records: mpsc::Receiver<Result<BufferedRecord, InputError>>,
+    records: ReadAhead,
     outstanding: VecDeque<(u64, Pending)>,
-    enqueued: u64,
+    window: Window,
     /// The line after the last one enqueued.
     next_line: u64,
     account: Summary,
     progress: Progress,
     stored_bytes_read: Arc<AtomicU64>,
     started: Instant,
-}
-
-/// A record that was read ahead, with its share of the memory budget.
-struct BufferedRecord {
-    input: InputRecord,
-    _room: OwnedSemaphorePermit,
 }
 
 impl<'a> ProduceRun<'a> {
@@ -410,15 +405,14 @@ impl<'a> ProduceRun<'a> {
         encoder: RecordEncoder,
         mut producer: ProducerBuilder,
         mut placement: KeyPlacement,
+        partitions: u32,
     ) -> Result<ProduceRun<'a>, Failure> {
         let (records, progress, stored_bytes_read) = match args.command_line_value() {
             Some(value) => {
                 let only = std::iter::once(Ok(given::record_from_value(value)));
-                (
-                    read_ahead(only, "command line".to_owned(), args, encoder),
-                    Progress::for_input(None),
-                    Arc::default(),
-                )
+                let complete = completion("command line".to_owned(), args, encoder);
+                let records = ReadAhead::start(Box::new(io::empty()), |_| only.filter_map(complete));
+                (records, Progress::for_input(None), Arc::default())
             }
             None => {
                 let invocation = Invocation::from_words(args.file.as_deref(), std::env::args());
@@ -429,18 +423,19 @@ impl<'a> ProduceRun<'a> {
                 // A dump's partitions say nothing about keys that are encoded again.
                 let follows_dump =
                     placement.depends_on_dump(args) && !encoder.parts().contains(&RecordPart::Key);
+                let (name, parts, keep_cr) = (source.name, encoder.parts(), args.keep_cr);
+                let complete = completion(name.clone(), args, encoder);
                 let mut records = match format {
-                    InputFormat::Lines(format) => {
-                        let input = RecordInput::new(source.name.clone(), format, source.reader)
+                    InputFormat::Lines(format) => ReadAhead::start(source.reader, move |reader| {
+                        RecordInput::new(name, format, reader)
                             .with_invocation(invocation)
-                            .with_encoded_parts(encoder.parts())
-                            .keep_cr(args.keep_cr);
-                        read_ahead(input, source.name, args, encoder)
-                    }
-                    InputFormat::Csv(csv) => {
-                        let input = CsvInput::new(source.name.clone(), invocation, csv, source.reader);
-                        read_ahead(input, source.name, args, encoder)
-                    }
+                            .with_encoded_parts(parts)
+                            .keep_cr(keep_cr)
+                            .filter_map(complete)
+                    }),
+                    InputFormat::Csv(csv) => ReadAhead::start(source.reader, |reader| {
+                        CsvInput::new(name, invocation, csv, reader).filter_map(complete)
+                    }),
                 };
                 if follows_dump {
                     let layout = match source.stored_bytes {
@@ -456,7 +451,7 @@ impl<'a> ProduceRun<'a> {
             args,
             producer: producer.partitioner(placement.partitioner()).build(),
             placement,
-            enqueued: 0,
+            window: Window::new(partitions as usize),
             records,
             trace: args.trace.then(|| Trace::start(&args.topic)),
             dump_guard: DumpGuard::default(),
@@ -472,16 +467,16 @@ impl<'a> ProduceRun<'a> {
     /// Enqueues records and collects acks until the input ends or fails. Cancelling keeps those in flight.
     async fn send_input(&mut self) -> Result<(), StopReason> {
         loop {
-            let has_room = self.outstanding.len() < limits::PRODUCE_OUTSTANDING_RECORDS;
+            let has_room = self.window.has_room(self.outstanding.len());
             tokio::select! {
                 biased;
                 arrived = next_delivery(&mut self.outstanding) => {
-                    self.on_delivery(arrived.0, arrived.1);
+                    self.on_deliveries(arrived);
                     if let Some(failed) = self.account.failed.take() {
                         return Err(StopReason::NotDelivered(failed));
                     }
                 }
-                read = self.records.recv(), if has_room => match read {
+                () = self.records.wait(), if has_room => match self.records.pop() {
                     Some(read) => self.enqueue(read.map_err(StopReason::BadInput)?).await?,
                     None => return Ok(()),
                 },
@@ -490,8 +485,8 @@ impl<'a> ProduceRun<'a> {
     }
 
     /// Adds the trace's headers. Returns the line number and the record.
-    fn complete_record(&self, read: BufferedRecord) -> (u64, Record) {
-        let InputRecord { line, mut record, note, .. } = read.input;
+    fn complete_record(&self, input: InputRecord) -> (u64, Record) {
+        let InputRecord { line, mut record, note, .. } = input;
         if let Some(trace) = &self.trace {
             trace.add_headers(&mut record);
         }
@@ -501,22 +496,23 @@ impl<'a> ProduceRun<'a> {
         (line, record)
     }
 
-    async fn enqueue(&mut self, read: BufferedRecord) -> Result<(), StopReason> {
-        let left_out = self.dump_guard.leaves_out(&read.input, self.args).await;
-        if left_out.map_err(|failure| StopReason::Unchecked(read.input.line, failure))? {
-            self.next_line = read.input.line + 1;
+    async fn enqueue(&mut self, input: InputRecord) -> Result<(), StopReason> {
+        let left_out = self.dump_guard.leaves_out(&input, self.args).await;
+        if left_out.map_err(|failure| StopReason::Unchecked(input.line, failure))? {
+            self.next_line = input.line + 1;
             return Ok(());
         }
-        let partition = self.placement.place(&read.input, self.args);
-        let (line, record) = self.complete_record(read);
+        let partition = self.placement.place(&input, self.args);
+        let (line, record) = self.complete_record(input);
+        let bytes = record_size(&record);
         let partition = partition.map_err(|failure| StopReason::UnknownPartition { line, failure })?;
         match Pending::enqueue(&self.producer, self.args, line, partition, record).await {
             Ok(delivery) => {
                 self.outstanding.push_back((line, delivery));
                 self.next_line = line + 1;
-                self.enqueued += 1;
-                if self.enqueued.is_multiple_of(RECORDS_PER_SEND) {
+                if self.window.add(bytes) {
                     self.send_open_batches();
+                    self.window.on_sent(self.account.records, self.started.elapsed());
                 }
                 Ok(())
             }
@@ -572,9 +568,25 @@ impl<'a> ProduceRun<'a> {
     /// Waits until every in-flight record is acknowledged or has failed. Cancel safe.
     async fn drain(&mut self) {
         while !self.outstanding.is_empty() {
-            let (line, arrived) = next_delivery(&mut self.outstanding).await;
+            let arrived = next_delivery(&mut self.outstanding).await;
+            self.on_deliveries(arrived);
+        }
+    }
+
+    /// Counts a delivery and the completed ones that follow it, up to a failure. Then shows the progress once.
+    fn on_deliveries(&mut self, (line, arrived): (u64, Result<Stored, SendError>)) {
+        self.on_delivery(line, arrived);
+        while self.account.failed.is_none()
+            && let Some((line, arrived)) = next_delivery(&mut self.outstanding).now_or_never()
+        {
             self.on_delivery(line, arrived);
         }
+
+        let (records, started) = (self.account.records, self.started);
+        self.progress.set_position_with(self.stored_bytes_read.load(Ordering::Relaxed), || {
+            let per_second = records as f64 / started.elapsed().as_secs_f64();
+            format!("{} acknowledged, {}/s", counted(records, "record"), thousands(per_second as u64))
+        });
     }
 
     fn on_delivery(&mut self, line: u64, arrived: Result<Stored, SendError>) {
@@ -583,11 +595,6 @@ impl<'a> ProduceRun<'a> {
             Ok(Stored::Before(first)) => self.account.repeats.add(&first),
             Err(error) => self.account.record_failure(DeliveryFailure { line, error }),
         }
-        let (records, started) = (self.account.records, self.started);
-        self.progress.set_position_with(self.stored_bytes_read.load(Ordering::Relaxed), || {
-            let per_second = records as f64 / started.elapsed().as_secs_f64();
-            format!("{} acknowledged, {}/s", counted(records, "record"), thousands(per_second as u64))
-        });
     }
 }
 
@@ -604,46 +611,21 @@ async fn next_delivery(outstanding: &mut VecDeque<(u64, Pending)>) -> (u64, Resu
     arrived
 }
 
-/// Reads, completes and encodes the input on its own thread, because a read of standard input cannot be cancelled.
-fn read_ahead(
-    input: impl Iterator<Item = Result<InputRecord, InputError>> + Send + 'static,
+/// Returns the step that leaves out the lines before `--from-line`, and completes and encodes the other records.
+fn completion(
     source_name: String,
     args: &ProduceArgs,
     mut encoder: RecordEncoder,
-) -> mpsc::Receiver<Result<BufferedRecord, InputError>> {
-    let (sender, receiver) = mpsc::channel(limits::INPUT_RECORDS_AHEAD);
-    let room = Arc::new(Semaphore::new(limits::INPUT_BYTES_AHEAD));
-    let runtime = tokio::runtime::Handle::current();
+) -> impl FnMut(Parsed) -> Option<Parsed> + Send + use<> {
     let (from_line, given) = (args.from_line, args.given.clone());
-    std::thread::spawn(move || {
-        for read in input.filter(|read| !read.as_ref().is_ok_and(|input| input.line < from_line)) {
-            let read = match read.and_then(|input| encoder.encode(&source_name, given.apply(input))) {
-                Ok(input) => {
-                    let bytes = record_size(&input).min(limits::INPUT_BYTES_AHEAD) as u32;
-                    let Ok(room) = runtime.block_on(Arc::clone(&room).acquire_many_owned(bytes)) else {
-                        return;
-                    };
-                    Ok(BufferedRecord { input, _room: room })
-                }
-                Err(error) => Err(error),
-            };
-            let has_failed = read.is_err();
-            if sender.blocking_send(read).is_err() || has_failed {
-                return;
-            }
+    move |parsed| match parsed {
+        Ok(input) if input.line < from_line => None,
+        Ok(mut input) => {
+            given.apply(&mut input.record);
+            Some(encoder.encode(&source_name, &mut input).map(|()| input))
         }
-    });
-    receiver
-}
-
-fn record_size(input: &InputRecord) -> usize {
-    let length = |bytes: &Option<bytes::Bytes>| bytes.as_ref().map_or(0, bytes::Bytes::len);
-    let headers = input
-        .record
-        .headers
-        .iter()
-        .map(|header| size_of_val(header) + header.key.len() + length(&header.value));
-    length(&input.record.key) + length(&input.record.value) + headers.sum::<usize>()
+        Err(error) => Some(Err(error)),
+    }
 }
 
 /// Acknowledged records per partition, and the first failure.
