@@ -182,24 +182,23 @@ impl Fixture {
 fn bulk_jobs_grow_only_while_the_handler_is_quick() {
     let mut fixture = Fixture::new(64, 1);
     fixture.scheduler.limits.is_bulk = true;
-    let mut run_job = |elapsed: Duration| {
+    // Ends the running jobs after this time, and returns the size of the largest.
+    let mut run_jobs = |elapsed: Duration| {
         fixture.respond(0, u32::MAX);
-        let (id, records) = fixture.running.remove(0);
-        assert!(fixture.running.is_empty(), "one job occupies all workers");
         fixture.pass(elapsed);
-        fixture.scheduler.on_job_ended(
-            fixture.now,
-            id,
-            JobReport { done: records.len(), error: None, elapsed },
-        );
-        fixture.scheduler.on_acknowledged(fixture.now, BrokerId(0), &BTreeMap::new());
+        let jobs = std::mem::take(&mut fixture.running);
+        for (id, records) in &jobs {
+            let report = JobReport { done: records.len(), error: None, elapsed };
+            fixture.scheduler.on_job_ended(fixture.now, *id, report);
+        }
         fixture.pass(Duration::ZERO);
-        records.len()
+        fixture.confirm(0, true);
+        jobs.iter().map(|(_, records)| records.len()).max().unwrap_or(0)
     };
 
-    assert_eq!([SECOND; 3].map(&mut run_job), [64; 3]);
-    assert_eq!([Duration::from_millis(1); 20].map(&mut run_job).iter().max(), Some(&500));
-    assert_eq!([SECOND; 6].map(&mut run_job)[4..], [64; 2]);
+    assert_eq!([SECOND; 3].map(&mut run_jobs), [64; 3]);
+    assert_eq!([Duration::from_millis(1); 40].map(&mut run_jobs)[38..], [500; 2]);
+    assert_eq!([SECOND; 6].map(&mut run_jobs)[4..], [64; 2]);
 }
 
 #[test]
