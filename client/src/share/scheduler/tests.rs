@@ -43,6 +43,7 @@ impl Fixture {
     fn new(workers: usize, brokers: u32) -> Fixture {
         let limits = Limits {
             workers,
+            is_bulk: false,
             backoff: None,
             attempt_timeout: 100 * SECOND,
             drain_timeout: 25 * SECOND,
@@ -175,6 +176,29 @@ impl Fixture {
     fn take_kinds(&mut self) -> Vec<Kind> {
         self.acknowledged.drain(..).map(|(_, _, kind)| kind).collect()
     }
+}
+
+#[test]
+fn bulk_jobs_grow_only_while_the_handler_is_quick() {
+    let mut fixture = Fixture::new(64, 1);
+    fixture.scheduler.limits.is_bulk = true;
+    // Ends the running jobs after this time, and returns the size of the largest.
+    let mut run_jobs = |elapsed: Duration| {
+        fixture.respond(0, u32::MAX);
+        fixture.pass(elapsed);
+        let jobs = std::mem::take(&mut fixture.running);
+        for (id, records) in &jobs {
+            let report = JobReport { done: records.len(), error: None, elapsed };
+            fixture.scheduler.on_job_ended(fixture.now, *id, report);
+        }
+        fixture.pass(Duration::ZERO);
+        fixture.confirm(0, true);
+        jobs.iter().map(|(_, records)| records.len()).max().unwrap_or(0)
+    };
+
+    assert_eq!([SECOND; 3].map(&mut run_jobs), [64; 3]);
+    assert_eq!([Duration::from_millis(1); 40].map(&mut run_jobs)[38..], [500; 2]);
+    assert_eq!([SECOND; 6].map(&mut run_jobs)[4..], [64; 2]);
 }
 
 #[test]
@@ -337,9 +361,11 @@ proptest! {
     /// Each step is a kind of event, a broker, and a number.
     #[test]
     fn every_record_ends_at_most_once_and_a_shutdown_ends_all(
-        workers in 1usize..5, steps in proptest::collection::vec((0..14u8, 0..3u32, 0..20u32), 0..200),
+        workers in 1usize..5, is_bulk: bool,
+        steps in proptest::collection::vec((0..14u8, 0..3u32, 0..20u32), 0..200),
     ) {
         let mut fixture = Fixture::new(workers, 3);
+        fixture.scheduler.limits.is_bulk = is_bulk;
         fixture.job_time = Duration::from_micros(1);
         for (kind, broker, number) in steps {
             match kind {
