@@ -22,6 +22,7 @@ use quire_shard::{PartitionHandle, not_leader_error};
 use super::access::{self, Operation, Resource};
 use super::audit::record_refusal;
 use super::caller::Caller;
+use super::recent_grants::Grant;
 
 pub trait AuthorizedOperation: Copy {
     const OPERATION: Operation;
@@ -103,7 +104,12 @@ impl<'a, P: AuthorizedOperation> AuthorizedTopic<'a, P> {
                 (&*found.name, Some(found))
             }
         };
-        if !access::is_allowed(&image, caller.requester(), P::OPERATION, Resource::Topic(name)) {
+        let decide = || access::is_allowed(&image, caller.requester(), P::OPERATION, Resource::Topic(name));
+        let is_allowed = match found {
+            Some(topic) => caller.grants.check(&image, Grant::OnTopic(P::OPERATION, topic.id), decide),
+            _ => decide(),
+        };
+        if !is_allowed {
             record_refusal(caller, P::OPERATION, Resource::Topic(name));
             return Err(TopicDenial::NotAuthorized);
         }

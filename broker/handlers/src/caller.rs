@@ -6,12 +6,14 @@ use std::sync::Arc;
 use quire_base::budget::Account;
 use quire_engine::controller::Image;
 use quire_engine::controller::image::acls::Requester;
+use quire_engine::producer::ProducerOwner;
 use quire_protocol::limits;
 use quire_services::audit::{Origin, Protocol};
 use tokio::sync::{Semaphore, watch};
 
 use super::consumer_group::MatchCache;
 use super::context::Context;
+use super::recent_grants::RecentGrants;
 use super::validation::Validator;
 
 /// One client connection: its principal and its shares of the broker's resources.
@@ -35,6 +37,8 @@ pub struct Caller {
     /// the connection's share of produce memory, or they could deadlock.
     pub(crate) receiving: Semaphore,
     pub(super) matches: MatchCache,
+    pub(super) grants: RecentGrants,
+    pub(super) producer_owner: ProducerOwner,
 }
 
 impl Caller {
@@ -49,6 +53,8 @@ impl Caller {
             archive_blocks: context.features.archive.reader.open_account(&principal),
             receiving: Semaphore::new(context.memory.produce.connection_max()),
             matches: MatchCache::default(),
+            grants: RecentGrants::default(),
+            producer_owner: ProducerOwner::of(&principal),
             context,
             principal,
             host,

@@ -49,6 +49,7 @@ pub mod produce;
 pub mod producer_ids;
 pub mod quotas;
 pub mod reading;
+mod recent_grants;
 pub mod record_ids;
 pub mod resources;
 pub mod restore;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use metrics::Counter;
-use quire_engine::producer::{ProducerOwner, UnknownProducerPolicy};
+use quire_engine::producer::UnknownProducerPolicy;
 use quire_engine::transaction::request::{Enlistment, Participant, TransactionalProducer};
 use quire_protocol::batch::{
     BatchError, BatchHeader, HEADER_LEN, Numbering, ProducerIdentity, TimestampType,
@@ -48,7 +48,6 @@ pub struct Appender<'a> {
     transactional_id: Option<Arc<str>>,
     /// The last transaction that the coordinator has confirmed for the partition.
     enlisted: Option<(ProducerIdentity, TransactionNumber)>,
-    owner: ProducerOwner,
     topic_bytes: Counter,
     principal_bytes: Counter,
 }
@@ -156,7 +155,6 @@ impl<'a> Appender<'a> {
         let topic_bytes = metrics.topic_produce_bytes.for_key(&partition.id().topic);
         let principal_bytes = metrics.principal_produce_bytes.for_key(caller.principal.as_str());
         Appender {
-            owner: ProducerOwner::of(&caller.principal),
             topic_bytes,
             principal_bytes,
             leader_epoch: partition.leader_epoch(),
@@ -299,7 +297,7 @@ impl<'a> Appender<'a> {
             unknown_producer,
             condition: self.condition.clone(),
             enlisted,
-            permit: keys.attach_to(permit).owned_by(self.owner),
+            permit: keys.attach_to(permit).owned_by(self.partition.caller.producer_owner),
             reply,
         };
         self.partition.handle.produce(request).await.map_err(|rejected| rejected.0)

@@ -5,6 +5,7 @@ use quire_shard::error::RequestError;
 
 use super::access::{self, Operation, Resource};
 use super::caller::Caller;
+use super::recent_grants::Grant;
 
 /// Returns a new producer id. Needs no permission.
 pub async fn next_id(caller: &Caller) -> Result<ProducerId, RequestError> {
@@ -23,5 +24,8 @@ pub async fn next_id_if_producer(caller: &Caller) -> Result<ProducerId, RequestE
 
 /// Whether the caller may produce to at least one topic.
 pub fn is_producer(caller: &Caller) -> bool {
-    caller.image().acls().may_write_some_topic(caller.requester())
+    let image = caller.image();
+    caller
+        .grants
+        .check(&image, Grant::WriteSomeTopic, || image.acls().may_write_some_topic(caller.requester()))
 }
