@@ -25,6 +25,8 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 const WRITE_BUFFER_BYTES: usize = 1024 * 1024;
+/// The capacity that a stream keeps between writes for its messages and small frames.
+const KEPT_BUFFER_BYTES: usize = 64 * 1024;
 
 #[derive(Debug, thiserror::Error)]
 enum StreamEnd {
@@ -217,6 +219,9 @@ impl<'a> StreamSender<'a> {
     }
 
     fn seal_copied(&mut self) {
-        self.chunks.extend(quire_transport::pieces(std::mem::take(&mut self.copied).into()));
+        // One copy costs less than growing a new buffer for each write.
+        self.chunks.extend(quire_transport::pieces(Bytes::copy_from_slice(&self.copied)));
+        self.copied.clear();
+        self.copied.shrink_to(KEPT_BUFFER_BYTES);
     }
 }

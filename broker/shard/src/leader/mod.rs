@@ -611,9 +611,13 @@ impl LeaderRole {
     }
 
     fn run_actions(&mut self, core: &mut PartitionCore) {
-        for action in std::mem::take(&mut self.actions) {
+        let mut actions = std::mem::take(&mut self.actions);
+        for action in actions.drain(..) {
             self.run_action(core, action);
         }
+        // The buffer is kept, because nearly every write has an action.
+        debug_assert!(self.actions.is_empty(), "an action runs the actions that it causes");
+        self.actions = actions;
     }
 
     fn run_action(&mut self, core: &mut PartitionCore, action: LeaderAction) {

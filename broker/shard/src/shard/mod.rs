@@ -282,8 +282,10 @@ impl Shard {
     /// Second half of ending a round: wakes the replica streams, sends replies, and releases closing partitions that are idle.
     pub fn send_replies(&mut self, tasks: &mut Vec<(TopicPartition, Task)>) {
         self.replication.flush_progress();
-        let touched = Vec::with_capacity(self.touched.len());
-        for id in std::mem::replace(&mut self.touched, touched) {
+        // Partitions that are touched during this pass stay for the next round.
+        let count = self.touched.len();
+        for at in 0..count {
+            let id = self.touched[at];
             let Some(Slot::Open { partition, end }) = self.slots.get_mut(&id) else { continue };
             partition.is_touched = false;
             partition.send_replies();
@@ -295,6 +297,7 @@ impl Shard {
                 self.reopen_repaired(id, tasks);
             }
         }
+        self.touched.drain(..count);
         self.finish_close();
     }
 

@@ -1,5 +1,6 @@
 //! The operating system's file system.
 
+use std::borrow::Cow;
 use std::cell::Cell;
 use std::fs::{self, File, TryLockError};
 use std::io::{self, IoSlice};
@@ -214,17 +215,20 @@ impl DiskFile for OsFile {
 
 /// Writes all of `slices`, continuing after short writes. Returns the position after the last byte.
 pub(super) fn write_all_at(file: &File, mut position: u64, slices: &[IoSlice<'_>]) -> io::Result<u64> {
-    let mut rest = slices.to_vec();
-    let mut rest = rest.as_mut_slice();
+    let end = position + slices.iter().map(|slice| slice.len() as u64).sum::<u64>();
     // Empty slices at the front would make a call that writes nothing look like a full disk.
-    IoSlice::advance_slices(&mut rest, 0);
-    while !rest.is_empty() {
+    let empty = slices.iter().take_while(|slice| slice.is_empty()).count();
+    let mut rest = Cow::Borrowed(&slices[empty..]);
+    while position < end {
         let now = &rest[..rest.len().min(IO_SLICES_MAX)];
         match rustix::io::pwritev(file, now, position) {
             Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
+            Ok(written) if position + written as u64 == end => return Ok(end),
             Ok(written) => {
                 position += written as u64;
-                IoSlice::advance_slices(&mut rest, written);
+                let mut unwritten = rest.to_mut().as_mut_slice();
+                IoSlice::advance_slices(&mut unwritten, written);
+                rest = Cow::Owned(unwritten.to_vec());
             }
             Err(Errno::INTR) => {}
             Err(errno) => return Err(map_quota_error(errno)),
