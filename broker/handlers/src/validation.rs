@@ -72,7 +72,10 @@ impl Validator {
             && batches.iter().map(|one| one.batch.bytes.len()).sum::<usize>()
                 <= limits::VALIDATION_INLINE_BYTES_MAX;
         if is_inline {
-            return Ok(batches.into_iter().map(|mut one| one.validate(0).map(|_| one.batch)).collect());
+            // `collect` would shrink the buffer of `batches`, which costs more than a new one.
+            let mut done = Vec::with_capacity(batches.len());
+            done.extend(batches.into_iter().map(|mut one| one.validate(0).map(|_| one.batch)));
+            return Ok(done);
         }
         let mut work = ValidationQueue { done: Vec::new(), waiting: batches.into(), is_next_large: false };
         while !work.waiting.is_empty() {

@@ -21,6 +21,7 @@ use quire_handlers::producer_ids::is_producer;
 use quire_node::slots::{BusyGuard, Slot};
 use quire_protocol::limits;
 use quire_services::metrics::{KafkaApiMetrics, Metrics};
+use quire_transport::PollOnWake;
 use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -49,7 +50,6 @@ struct InFlightRequest<'a> {
     is_produce: bool,
     len: usize,
     response: PendingResponse<'a>,
-    api: &'static str,
     totals: &'a Metrics,
     metrics: &'a KafkaApiMetrics,
     at: Instant,
@@ -83,7 +83,8 @@ async fn serve_requests(
     let mut waiting: Option<Request> = None;
     let stopping = &client.caller.context.stopping;
     // These outlive a request, because registering a waiter or a timer takes a lock that all connections share.
-    let mut stopped = pin!(async { stopping.clone().wait_for_stop().await });
+    let stopped = pin!(async { stopping.clone().wait_for_stop().await });
+    let mut stopped = PollOnWake::new(stopped);
     let mut idle_check = pin!(sleep(Duration::ZERO));
     let mut last = Instant::now();
     let mut idle_policy = IdlePolicy::Normal;
@@ -109,7 +110,6 @@ async fn serve_requests(
             let metrics = &client.listener.metrics[&request.api.key];
             let at = Instant::now();
             let len = request.body_len();
-            let api = request.api.name;
             let totals = &client.caller.context.metrics;
             metrics.received_bytes.increment(request.body.len() as u64);
             let work =
@@ -126,22 +126,13 @@ async fn serve_requests(
                     }
                     Box::pin(
                         pending
-                            .inspect_err(|_| totals.count_kafka_response(api, None))?
+                            .inspect_err(|_| totals.count_kafka_response(metrics.name, None))?
                             .respond(throttle_time),
                     )
                 }
                 false => Box::pin(async move { api::respond(client, request).await.map(Some) }),
             };
-            queue.push_back(InFlightRequest {
-                is_produce,
-                len,
-                response,
-                api,
-                totals,
-                metrics,
-                at,
-                _work: work,
-            });
+            queue.push_back(InFlightRequest { is_produce, len, response, totals, metrics, at, _work: work });
         }
         let is_idle = queue.is_empty() && waiting.is_none();
         if is_idle && stopping.is_requested() {
@@ -154,7 +145,9 @@ async fn serve_requests(
             client.fetch_interrupt.set(admission != PipelineAdmission::Any && api.key != api::FETCH);
             admission.admits_api(api) && !(is_muted && api.key == api::PRODUCE)
         };
-        idle_check.as_mut().reset(last + idle_policy.idle_time_max());
+        if is_idle {
+            idle_check.as_mut().reset(last + idle_policy.idle_time_max());
+        }
         tokio::select! {
             response = next_response(&mut queue) => {
                 write_ready_responses(stream, response?, &mut queue, &accounts).await?;
@@ -219,7 +212,10 @@ async fn next_response<'a>(
         oldest.metrics.sent_bytes.increment(response.pieces.iter().map(|piece| piece.len() as u64).sum());
     }
     let errors = response.as_ref().ok().map(|response| response.as_ref().map_or(&[][..], |it| &it.errors.0));
-    oldest.totals.count_kafka_response(oldest.api, errors);
+    match errors {
+        Some([]) => oldest.totals.count_kafka_success(oldest.metrics),
+        errors => oldest.totals.count_kafka_response(oldest.metrics.name, errors),
+    }
     queue.pop_front();
     response
 }
@@ -295,6 +291,12 @@ async fn run_write<T>(
     accounts: &[&Account],
     write: impl Future<Output = io::Result<T>>,
 ) -> Result<T, CloseReason> {
+    // A small response fits into the socket's buffer, and needs no timers.
+    let mut write = pin!(write);
+    if let Some(written) = write.as_mut().now_or_never() {
+        return Ok(written?);
+    }
+
     let written = pace.run_io(accounts, timeout(limits::KAFKA_IDLE_TIME_MAX, write)).await?;
     Ok(written.map_err(|_| CloseReason::rejected("the client stopped reading a response"))??)
 }

@@ -314,7 +314,8 @@ pub(super) fn parse_header(
     if length > body.len() {
         return Err(short());
     }
-    let client_id = sanitize_client_id(&body.split_to(length));
+    let client_id = sanitize_client_id(&body[..length]);
+    body.advance(length);
     if version >= api.schema.flexible_from {
         let tags = schema::tags_len(&body).ok_or_else(short)?;
         body.advance(tags);

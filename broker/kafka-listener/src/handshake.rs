@@ -2,6 +2,7 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::Arc;
 
 use futures_util::stream::FuturesUnordered;
@@ -19,6 +20,7 @@ use quire_protocol::command;
 use quire_protocol::limits;
 use quire_services::audit::{Origin, Protocol};
 use quire_transport::AdaptiveTcpStream;
+use quire_transport::PollOnWake;
 use rustls::AlertDescription::{BadCertificate, CertificateUnknown, UnknownCA};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
@@ -74,9 +76,10 @@ pub(super) async fn serve(
     context: Arc<Context>,
 ) {
     let name = &listener.listen.name;
+    let evicted = pin!(slot.wait_for_eviction());
     let ended = tokio::select! {
         ended = log_in_and_serve(socket, address, &slot, &listener, &context) => ended,
-        () = slot.wait_for_eviction() => Err(CloseReason::rejected(EVICTED_REASON)),
+        () = PollOnWake::new(evicted) => Err(CloseReason::rejected(EVICTED_REASON)),
     };
     match ended {
         Ok(()) | Err(CloseReason::Gone) => {

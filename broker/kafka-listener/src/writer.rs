@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
 use quire_handlers::reading::ColdRead;
 use quire_kafka::schema::put_varint;
 
-use super::addresses::Endpoint;
+use super::addresses::{Endpoint, NewLeader};
 use super::api::{EncodedResponse, RequestHeader};
 use super::outcomes::ErrorCodes;
 
@@ -23,20 +23,19 @@ pub(super) struct ResponseWriter {
     /// The total length of `pieces`.
     len: usize,
     copied: usize,
+    leaders: BTreeMap<i32, Endpoint>,
     pub(super) errors: ErrorCodes,
 }
 
 impl ResponseWriter {
     pub(super) fn new(head: RequestHeader) -> ResponseWriter {
-        let mut bytes = head.start_response(1024);
-        // Reserve the length field, which is filled in at the end.
-        let pieces = vec![bytes.split_to(4).freeze()];
         ResponseWriter {
             is_flexible: head.is_flexible(),
-            pieces,
-            bytes,
+            pieces: Vec::new(),
+            bytes: head.start_response(1024),
             len: 0,
             copied: 0,
+            leaders: BTreeMap::new(),
             errors: ErrorCodes::default(),
         }
     }
@@ -71,7 +70,35 @@ impl ResponseWriter {
         }
     }
 
-    pub(super) fn put_single_tag(&mut self, tag: u8, field: &[u8]) {
+    /// Writes a nullable string. A version that is not flexible has room only for its first 32,767 bytes.
+    pub(super) fn put_string(&mut self, text: Option<&str>) {
+        if self.is_flexible {
+            return put_text(&mut self.bytes, text);
+        }
+        let Some(text) = text else { return self.bytes.put_i16(-1) };
+        let len = text.floor_char_boundary(i16::MAX as usize);
+        self.bytes.put_i16(len as i16);
+        self.bytes.put_slice(&text.as_bytes()[..len]);
+    }
+
+    /// Writes a partition's tagged fields, with the hint that Produce and Fetch have under this tag.
+    pub(super) fn put_leader_tag(&mut self, tag: u8, new_leader: Option<NewLeader>) {
+        let Some(NewLeader { endpoint, epoch }) = new_leader else { return self.put_empty_tags() };
+        self.put_single_tag(tag, &[&endpoint.id.0.to_be_bytes()[..], &epoch.to_be_bytes(), &[0]].concat());
+        self.leaders.insert(endpoint.id.0, endpoint);
+    }
+
+    /// Writes the response's tagged fields, with the endpoints of the leaders that [`Self::put_leader_tag`] has named.
+    pub(super) fn put_endpoints_tag(&mut self, tag: u8) {
+        if self.leaders.is_empty() {
+            return self.put_empty_tags();
+        }
+        let mut field = BytesMut::new();
+        put_endpoints(&mut field, &self.leaders);
+        self.put_single_tag(tag, &field);
+    }
+
+    fn put_single_tag(&mut self, tag: u8, field: &[u8]) {
         self.bytes.put_slice(&[1, tag]);
         put_varint(&mut self.bytes, field.len() as u32);
         self.bytes.put_slice(field);
@@ -84,8 +111,18 @@ impl ResponseWriter {
     }
 
     pub(super) fn finish(mut self, memory: Option<ColdRead<'_>>) -> EncodedResponse<'_> {
-        let length = (self.len + self.bytes.len()) as i32;
-        self.pieces[0] = Bytes::copy_from_slice(&length.to_be_bytes());
+        let Some(first) = self.pieces.first_mut() else {
+            return EncodedResponse {
+                errors: self.errors,
+                cold_read: memory,
+                ..EncodedResponse::of(self.bytes)
+            };
+        };
+
+        // The first piece is frozen, so a piece of its own replaces the length field.
+        first.advance(size_of::<i32>());
+        let length = (self.len + self.bytes.len() - size_of::<i32>()) as i32;
+        self.pieces.insert(0, Bytes::copy_from_slice(&length.to_be_bytes()));
         self.pieces.push(self.bytes.freeze());
         EncodedResponse { pieces: self.pieces, errors: self.errors, cold_read: memory, control: None }
     }
@@ -107,4 +144,25 @@ pub(super) fn put_endpoints(bytes: &mut BytesMut, endpoints: &BTreeMap<i32, Endp
 pub(super) fn put_text(bytes: &mut BytesMut, text: Option<&str>) {
     put_varint(bytes, text.map_or(0, |text| text.len() as u32 + 1));
     bytes.put_slice(text.unwrap_or_default().as_bytes());
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::api::{FETCH, find_api};
+
+    #[test]
+    fn the_length_field_covers_copied_and_separate_batches() {
+        let head = RequestHeader { api: find_api(FETCH).expect("it is served"), version: 4, correlation: 9 };
+        for (len, pieces) in [(1, 1), (ZERO_COPY_BYTES_MIN, 4)] {
+            let mut out = ResponseWriter::new(head);
+            out.put_batches(vec![vec![7; len].into()]);
+            out.bytes.put_u8(8);
+            let response = out.finish(None);
+
+            let fields = [len as u32 + 9, 9, len as u32].map(u32::to_be_bytes).concat();
+            assert_eq!(response.pieces.concat(), [fields, vec![7; len], vec![8]].concat());
+            assert_eq!(response.pieces.len(), pieces);
+        }
+    }
 }

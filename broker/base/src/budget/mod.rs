@@ -261,6 +261,11 @@ impl State {
 
     /// Grants the amounts that fit now.
     fn grant_waiters(&mut self) {
+        if self.queue.is_empty() {
+            self.is_contended = false;
+            return;
+        }
+
         // The smallest amount held by a user with a blocked waiter.
         let mut blocked_at: Option<usize> = None;
         // Connections with a waiter that exceeds their limit.

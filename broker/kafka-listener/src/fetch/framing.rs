@@ -1,16 +1,13 @@
 //! Encodes a Fetch response around its batches, which remain slices of the log's memory maps.
 
-use std::collections::BTreeMap;
-
-use bytes::{BufMut, BytesMut};
+use bytes::BufMut;
 use kafka_protocol::messages::fetch_request::FetchTopic;
 use quire_handlers::reading::ColdRead;
 
 use super::part::PartitionRead;
-use crate::addresses::{Endpoint, NewLeader};
 use crate::api::{EncodedResponse, RequestHeader};
 use crate::errors;
-use crate::writer::{ResponseWriter, put_endpoints};
+use crate::writer::ResponseWriter;
 
 /// Clients of earlier versions treat KAFKA_STORAGE_ERROR as fatal.
 const STORAGE_ERROR_VERSION: i16 = 6;
@@ -26,8 +23,6 @@ const TAG_NODE_ENDPOINTS: u8 = 0;
 pub(super) struct FetchEncoder {
     version: i16,
     out: ResponseWriter,
-    /// The endpoints of the leaders that errors refer to.
-    endpoints: BTreeMap<i32, Endpoint>,
 }
 
 impl FetchEncoder {
@@ -44,7 +39,7 @@ impl FetchEncoder {
             out.bytes.put_i32(session_id);
         }
         out.errors.add(error);
-        FetchEncoder { version: head.version, out, endpoints: BTreeMap::new() }
+        FetchEncoder { version: head.version, out }
     }
 
     pub(super) fn encode_response<'a>(
@@ -58,11 +53,7 @@ impl FetchEncoder {
             if self.version >= TOPIC_ID_VERSION {
                 self.out.bytes.put_slice(topic.topic_id.as_bytes());
             } else {
-                match self.out.is_flexible {
-                    true => self.out.put_length(topic.topic.len()),
-                    false => self.out.bytes.put_i16(topic.topic.len() as i16),
-                }
-                self.out.bytes.put_slice(topic.topic.as_bytes());
+                self.out.put_string(Some(topic.topic.as_str()));
             }
             self.out.put_length(parts.len());
             for part in parts {
@@ -70,7 +61,7 @@ impl FetchEncoder {
             }
             self.out.put_empty_tags();
         }
-        self.put_endpoints();
+        self.out.put_endpoints_tag(TAG_NODE_ENDPOINTS);
         self.out.finish(memory)
     }
 
@@ -102,24 +93,9 @@ impl FetchEncoder {
             self.out.bytes.put_i32(part.preferred.map_or(-1, |broker| broker.0 as i32));
         }
         self.out.put_batches(part.batches);
-        match part.new_leader.filter(|_| self.version >= LEADER_HINT_VERSION) {
-            Some(NewLeader { endpoint, epoch }) => {
-                self.out.put_single_tag(
-                    TAG_CURRENT_LEADER,
-                    &[&endpoint.id.0.to_be_bytes()[..], &epoch.to_be_bytes(), &[0]].concat(),
-                );
-                self.endpoints.insert(endpoint.id.0, endpoint);
-            }
-            None => self.out.put_empty_tags(),
-        }
-    }
-
-    fn put_endpoints(&mut self) {
-        if self.endpoints.is_empty() {
-            return self.out.put_empty_tags();
-        }
-        let mut field = BytesMut::new();
-        put_endpoints(&mut field, &self.endpoints);
-        self.out.put_single_tag(TAG_NODE_ENDPOINTS, &field);
+        self.out.put_leader_tag(
+            TAG_CURRENT_LEADER,
+            part.new_leader.filter(|_| self.version >= LEADER_HINT_VERSION),
+        );
     }
 }

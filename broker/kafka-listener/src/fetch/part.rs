@@ -444,6 +444,9 @@ impl<'a> PartitionRead<'a> {
 /// this read, because compaction has removed the marker of a listed transaction since. A client skips a listed producer's batches
 /// until it sees that marker, so it would drop later commits.
 fn add_aborted(listed: &mut AbortedTransactions, read: &AbortedTransactions, offsets: Range<Offset>) -> bool {
+    if listed.is_empty() && read.is_empty() {
+        return true;
+    }
     let read = read.sorted();
     let markers = read.iter().map(|aborted| aborted.marker_offset).collect_set();
     let is_gone = |marker: Offset| offsets.contains(&marker) && !markers.contains(&marker);

@@ -10,7 +10,7 @@
 //! A connection has at most one session, which ends with it. No session is ever needed: without memory for one, the
 //! response has the session id 0, and the client keeps sending full requests.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::{Arc, Weak};
 
@@ -19,6 +19,7 @@ use kafka_protocol::messages::{FetchRequest, TopicName};
 use quire_base::budget::{Account, Reservation};
 use quire_engine::controller::Image;
 use quire_protocol::{TopicPartition, limits};
+use rustc_hash::FxHashMap;
 use uuid::Uuid;
 
 use super::part::PartitionRead;
@@ -71,7 +72,7 @@ struct Session {
     active: BTreeMap<u64, PartitionKey>,
     last_turn: u64,
     /// The partitions that have been idle under the current conditions, by the id that their changes carry.
-    resolved: HashMap<TopicPartition, PartitionKey>,
+    resolved: FxHashMap<TopicPartition, PartitionKey>,
     conditions: Option<ReadConditions>,
     /// The memory that the partitions need (bytes).
     needed_bytes: usize,

@@ -3,8 +3,6 @@
 //! A subscription lasts until its partition changes. A poll of a thousand idle partitions therefore registers
 //! only its timer, and a change costs one check of one partition.
 
-use std::collections::{HashMap, HashSet};
-
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
@@ -15,21 +13,23 @@ use quire_handlers::reading::{ArchiveCursor, ReadAheadState};
 use quire_handlers::throttle::Throttle;
 use quire_protocol::TopicPartition;
 use quire_protocol::quota::QuotaKind;
+use rustc_hash::{FxHashMap, FxHashSet};
 use tokio::task::coop::unconstrained;
 
 /// State is kept for twice the partitions of a fetch plus this many, because clients omit partitions whose
 /// records they still buffer.
 const SPARE_PARTITIONS: usize = 64;
 
+/// The keys are partitions that this broker has, and brokers choose their ids. So the hash needs no secret.
 #[derive(Default)]
 pub(crate) struct FetchState {
-    watched: HashSet<TopicPartition>,
+    watched: FxHashSet<TopicPartition>,
     /// One future for each watched partition; it completes at the partition's next change.
     changes: FuturesUnordered<BoxFuture<'static, TopicPartition>>,
-    pub(super) ahead: HashMap<TopicPartition, ReadAheadState>,
-    pub(super) cursors: HashMap<TopicPartition, ArchiveCursor>,
+    pub(super) ahead: FxHashMap<TopicPartition, ReadAheadState>,
+    pub(super) cursors: FxHashMap<TopicPartition, ArchiveCursor>,
     /// Only for the partitions in which the client has read in a gap.
-    pub(super) gaps: HashMap<TopicPartition, GapReporter>,
+    pub(super) gaps: FxHashMap<TopicPartition, GapReporter>,
     /// `None` before the first fetch, and during a fetch.
     pub(crate) throttle: Option<Throttle>,
 }

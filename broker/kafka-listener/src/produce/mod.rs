@@ -3,49 +3,42 @@
 pub(super) mod rejected_batches;
 mod rejection;
 pub(super) mod request;
+mod response;
 mod stream_reader;
 mod streamed;
 mod transaction;
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::BytesMut;
 use kafka_protocol::error::ResponseError;
-use kafka_protocol::messages::ProduceResponse;
-use kafka_protocol::messages::produce_response::{
-    BatchIndexAndErrorMessage, LeaderIdAndEpoch, NodeEndpoint, PartitionProduceResponse, TopicProduceResponse,
-};
 use quire_engine::producer::UnknownProducerPolicy;
 use quire_handlers::append_traces::AppendTrace;
 use quire_handlers::authorized::{AuthorizedTopic, ToProduce};
 use quire_handlers::produce::{self, Appender, Batch};
 use quire_handlers::validation::UnvalidatedBatch;
 use quire_protocol::batch::{self, BatchHeader, Compression, Numbering};
-use quire_protocol::stream::{Ack, Acks};
+use quire_protocol::stream::Acks;
 use quire_protocol::sync::lock;
 use quire_protocol::topic_config::MessageTimestampType;
 use quire_protocol::{ErrorCode, LeaderEpoch, Offset, Sequence, TopicPartition, limits};
 use quire_shard::error::RequestError;
-use quire_shard::{OnceReply, Permit, ProduceReply, Reply, ReplyCollector};
+use quire_shard::{Permit, ProduceReply, Reply, ReplyCollector};
 use tokio::io::AsyncRead;
 use tokio::time::{Instant, timeout_at};
 
-use super::addresses::{Endpoint, NewLeader};
 use super::api::{self, EncodedResponse, RequestHeader};
 use super::client::Client;
 use super::errors;
 use super::frames::{CloseReason, Request};
-use super::metadata::str_bytes;
 use super::partitions;
 use super::throttle::throttle_time_ms;
 use rejected_batches::RejectedBatches;
 use rejection::Rejection;
 use request::{ParsedProduce, ProduceTarget, ReceivedBatch, TOPIC_ID_VERSION};
+use response::{LEADER_HINT_VERSION, PartitionResponse};
 use transaction::{ADDS_PARTITIONS_VERSION, RequestTransaction};
 
-/// From this version on errors name the new leader.
-const LEADER_HINT_VERSION: i16 = 10;
 /// From this version on batches may be compressed with zstd.
 const ZSTD_VERSION: i16 = 7;
 const INVALID_REQUIRED_ACKS: i16 = 21;
@@ -106,22 +99,17 @@ pub(super) async fn start_produce(
     }
 
     let head = supported_header(&request)?;
-    let message = request::parse(api::validated_body(&mut request)?, head.version)
+    let mut message = request::parse(api::validated_body(&mut request)?, head.version)
         .ok_or_else(|| CloseReason::rejected("malformed Produce request"))?;
     let mut pending = PendingProduce::new(client, head, &message);
 
     // The batches share the request's buffer.
     let memory =
         Permit::from(request.memory.expect("records are received into memory that was taken for them"));
-    let with_memory =
-        |(index, bytes)| ReceivedBatch { index, bytes, memory: memory.clone(), rejection: None };
-    let topics = Vec::from_iter(
-        message
-            .topics
-            .into_iter()
-            .map(|(target, batches)| (target, batches.into_iter().map(with_memory).collect())),
-    );
-    pending.queue(topics).await?;
+    for batch in message.topics.iter_mut().flat_map(|(_, batches)| batches) {
+        batch.memory = memory.clone();
+    }
+    pending.queue(message.topics).await?;
     Ok(pending)
 }
 
@@ -180,15 +168,18 @@ impl<'a> PendingProduce<'a> {
         }
         let (collector, slots) = ReplyCollector::new(passed.len());
         self.collectors.push(collector);
-        send_to_shards(passed, slots).await;
+        for ((appender, batch), slot) in passed.into_iter().zip(slots) {
+            // A shard that has stopped leaves the reply slot empty.
+            let _ = appender.append(batch, Reply::Once(slot)).await;
+        }
         Ok(())
     }
 
-    /// Adds the topics to the request's. Returns the batches whose headers pass.
+    /// Adds the topics to the request's. Returns the batches whose headers pass, and their appenders.
     fn check(
         &mut self,
         topics: Vec<(ProduceTarget, Vec<ReceivedBatch>)>,
-    ) -> Vec<(Appender<'a>, UnvalidatedBatch)> {
+    ) -> (Vec<Appender<'a>>, Vec<UnvalidatedBatch>) {
         let batches = topics.iter().flat_map(|(_, batches)| batches).map(|batch| &batch.bytes[..]);
         self.transaction.authorize(self.client, self.head.version, batches);
 
@@ -199,10 +190,11 @@ impl<'a> PendingProduce<'a> {
             acks: self.acks,
             rejected_batches: &mut rejected_batches,
             transaction: &mut self.transaction,
-            passed: Vec::new(),
+            appenders: Vec::new(),
+            batches: Vec::new(),
         };
         self.topics.extend(topics.into_iter().map(|(target, batches)| checker.check_topic(target, batches)));
-        checker.passed
+        (checker.appenders, checker.batches)
     }
 
     /// Waits for the shards' replies. Returns `None` if the request has no response (`acks=0`).
@@ -216,10 +208,13 @@ impl<'a> PendingProduce<'a> {
             true => self.timeout,
             false => self.timeout.max(limits::MESSAGE_TIME_MAX),
         };
-        let mut replies = Vec::with_capacity(self.queued);
+        let mut replies = Vec::new();
         for collector in self.collectors {
             let _ = timeout_at(self.received + timeout, collector.wait_for_all()).await;
-            replies.extend(collector.take());
+            match replies.is_empty() {
+                true => replies = collector.take(),
+                false => replies.extend(collector.take()),
+            }
         }
         assert_eq!(replies.len(), self.queued, "each queued batch has a slot for its reply");
         self.transaction.explain(&mut replies);
@@ -239,21 +234,18 @@ impl<'a> PendingProduce<'a> {
         if self.acks == Some(Acks::None) {
             return close_if_acks0_failed(&self.topics, &replies).map(|()| None);
         }
-        let mut rejected = lock(&self.client.rejected_batches);
-        let response = build_response(self.client, self.head.version, self.topics, replies, &mut rejected);
         let throttle_time = throttle_time.saturating_sub(now - self.received);
-        self.head.encode(&response.with_throttle_time_ms(throttle_time_ms(throttle_time))).map(Some)
+        Ok(Some(encode_response(self.client, self.head, self.topics, replies, throttle_time)))
     }
 }
 
 /// Validates the records of the batches that are not rejected yet. Returns those that pass.
 async fn validate_batches<'a>(
     client: &Client,
-    batches: Vec<(Appender<'a>, UnvalidatedBatch)>,
+    (appenders, batches): (Vec<Appender<'a>>, Vec<UnvalidatedBatch>),
     topics: &mut [(ProduceTarget, Vec<PartitionWrite>)],
     record_errors_left: &mut usize,
 ) -> Result<Vec<(Appender<'a>, Batch)>, CloseReason> {
-    let (appenders, batches): (Vec<_>, Vec<_>) = batches.into_iter().unzip();
     let results = client.caller.validator.validate(batches).await;
     let results = results.map_err(|error| CloseReason::rejected(error.message))?;
     let sent = topics.iter_mut().flat_map(|(_, sent)| sent).filter(|sent| sent.rejection.is_none());
@@ -281,13 +273,6 @@ async fn validate_batches<'a>(
     Ok(passed)
 }
 
-async fn send_to_shards(batches: Vec<(Appender<'_>, Batch)>, slots: Vec<OnceReply>) {
-    for ((appender, batch), slot) in batches.into_iter().zip(slots) {
-        // A shard that has stopped leaves the reply slot empty.
-        let _ = appender.append(batch, Reply::Once(slot)).await;
-    }
-}
-
 /// Checks the batches of one request, without their records.
 struct BatchChecker<'a, 'b> {
     client: &'a Client,
@@ -295,7 +280,10 @@ struct BatchChecker<'a, 'b> {
     acks: Option<Acks>,
     rejected_batches: &'b mut RejectedBatches,
     transaction: &'b mut RequestTransaction,
-    passed: Vec<(Appender<'a>, UnvalidatedBatch)>,
+    /// The appender of each of `batches`.
+    appenders: Vec<Appender<'a>>,
+    /// The batches that have passed.
+    batches: Vec<UnvalidatedBatch>,
 }
 
 impl<'a> BatchChecker<'a, '_> {
@@ -319,8 +307,8 @@ impl<'a> BatchChecker<'a, '_> {
             });
             let prepared = self.transaction.check_permission().and(prepared);
             let numbering = BatchHeader::parse(&bytes).and_then(|header| header.numbering()).ok().flatten();
-            let checked =
-                prepared.and_then(|acks| self.check_batch((&target, index), found, acks, bytes, memory));
+            let checked = prepared
+                .and_then(|acks| self.check_batch((&target, index), found, acks, numbering, bytes, memory));
             if checked.is_err() {
                 self.client.caller.context.metrics.produce_refused.increment(1);
             }
@@ -352,6 +340,7 @@ impl<'a> BatchChecker<'a, '_> {
         to: (&ProduceTarget, i32),
         topic: Result<AuthorizedTopic<'a, ToProduce>, i16>,
         acks: Acks,
+        numbering: Option<Numbering>,
         bytes: BytesMut,
         permit: Permit,
     ) -> Result<CheckedBatch, Rejection> {
@@ -361,7 +350,6 @@ impl<'a> BatchChecker<'a, '_> {
             Ok(topic.led_partition(id.partition)?)
         });
         let was_undeleted = topic.is_ok_and(|topic| topic.was_undeleted);
-        let numbering = BatchHeader::parse(&bytes).and_then(|header| header.numbering()).ok().flatten();
         let is_other_topic = match (topic, numbering) {
             (Ok(topic), Some(_)) => self.rejected_batches.changes_topic(to, topic.id()),
             _ => false,
@@ -425,7 +413,8 @@ impl<'a> BatchChecker<'a, '_> {
         };
         let appender = Appender::new(partition, acks, unknown_producer);
         let batch = Batch { header, bytes, permit, keys: appender.watch_keys() };
-        self.passed.push((appender, UnvalidatedBatch { batch, needs_keys, timestamps }));
+        self.appenders.push(appender);
+        self.batches.push(UnvalidatedBatch { batch, needs_keys, timestamps });
         Ok(checked)
     }
 }
@@ -460,78 +449,55 @@ fn close_if_acks0_failed(
 }
 
 /// `replies` has one entry for each batch that was sent to a shard.
-fn build_response(
+fn encode_response(
     client: &Client,
-    version: i16,
+    head: RequestHeader,
     topics: Vec<(ProduceTarget, Vec<PartitionWrite>)>,
     replies: Vec<Option<ProduceReply>>,
-    rejected: &mut RejectedBatches,
-) -> ProduceResponse {
+    throttle_time: Duration,
+) -> EncodedResponse<'static> {
+    let mut rejected = lock(&client.rejected_batches);
     let mut replies = replies.into_iter();
-    let mut endpoints = BTreeMap::new();
     let now = Instant::now();
-    let mut of_partition = |topic: &ProduceTarget, sent: PartitionWrite| {
-        let reply = if sent.rejection.is_none() { replies.next().flatten() } else { None };
-        let id = sent.id.ok().filter(|_| version >= LEADER_HINT_VERSION);
-        let numbering = sent.numbering;
-        let is_behind_rejected = sent.checked.is_behind_rejected;
-        let mut response = partition_response(sent, reply, version);
-        if is_behind_rejected && response.error_code == ResponseError::OutOfOrderSequenceNumber.code() {
+    let respond = |topic: &ProduceTarget, sent: PartitionWrite| {
+        let PartitionWrite { index, id, numbering, rejection, checked } = sent;
+        let mut response = match rejection {
+            Some(rejection) => rejection.into(),
+            None => response_to_reply(replies.next().flatten(), head.version, checked),
+        };
+        if checked.is_behind_rejected && response.error_code == ResponseError::OutOfOrderSequenceNumber.code()
+        {
             response.error_code = ResponseError::NotLeaderOrFollower.code();
         }
         if let Some(batch) = numbering {
-            response.error_code =
-                rejected.on_response(now, (topic, response.index), &batch, response.error_code);
+            response.error_code = rejected.on_response(now, (topic, index), &batch, response.error_code);
         }
-        if let Some(NewLeader { endpoint, epoch }) =
-            id.and_then(|id| client.new_leader_hint(id, response.error_code))
+        if head.version >= LEADER_HINT_VERSION
+            && let Ok(id) = id
         {
-            let Endpoint { id, host, port, rack } = endpoint;
-            response.current_leader = LeaderIdAndEpoch::default().with_leader_id(id).with_leader_epoch(epoch);
-            endpoints.insert(
-                id,
-                NodeEndpoint::default().with_node_id(id).with_host(host).with_port(port).with_rack(rack),
-            );
+            response.new_leader = client.new_leader_hint(id, response.error_code);
         }
-        response
+        (index, response)
     };
-    let result = topics.into_iter().map(|(topic, sent)| {
-        TopicProduceResponse::default()
-            .with_partition_responses(sent.into_iter().map(|sent| of_partition(&topic, sent)).collect())
-            .with_name(topic.name)
-            .with_topic_id(topic.id)
-    });
-    ProduceResponse::default()
-        .with_responses(result.collect())
-        .with_node_endpoints(endpoints.into_values().collect())
+    response::encode(head, topics, respond, throttle_time_ms(throttle_time))
 }
 
-fn partition_response(
-    sent: PartitionWrite,
-    reply: Option<ProduceReply>,
-    version: i16,
-) -> PartitionProduceResponse {
-    let rejection = match (sent.rejection, reply) {
-        (None, Some(Ok(ack))) => return success_response(sent.index, sent.checked.has_append_time, &ack),
-        (Some(rejection), _) => rejection,
-        (None, Some(Err(error))) => Rejection::of_append(error, version, sent.checked),
+fn response_to_reply(reply: Option<ProduceReply>, version: i16, checked: CheckedBatch) -> PartitionResponse {
+    match reply {
+        Some(Ok(ack)) => PartitionResponse {
+            error_code: errors::NONE,
+            base_offset: ack.base_offset.0 as i64,
+            append_time_ms: if checked.has_append_time { ack.append_time.0 } else { -1 },
+            log_start: ack.log_start.0 as i64,
+            invalid_records: Vec::new(),
+            message: None,
+            new_leader: None,
+        },
+        Some(Err(error)) => Rejection::of_append(error, version, checked).into(),
         // The request timed out, or the shard is gone: the outcome is unknown.
-        (None, None) => RequestError::new(ErrorCode::TimedOut, "the batch was not committed in time").into(),
-    };
-    let record_error = |index: &u32| BatchIndexAndErrorMessage::default().with_batch_index(*index as i32);
-    PartitionProduceResponse::default()
-        .with_index(sent.index)
-        .with_error_code(rejection.error_code)
-        .with_base_offset(-1)
-        .with_log_start_offset(rejection.log_start.map_or(-1, |offset| offset.0 as i64))
-        .with_record_errors(rejection.records.iter().map(record_error).collect())
-        .with_error_message(rejection.message.as_deref().map(str_bytes))
-}
-
-fn success_response(index: i32, has_append_time: bool, ack: &Ack) -> PartitionProduceResponse {
-    PartitionProduceResponse::default()
-        .with_index(index)
-        .with_base_offset(ack.base_offset.0 as i64)
-        .with_log_append_time_ms(if has_append_time { ack.append_time.0 } else { -1 })
-        .with_log_start_offset(ack.log_start.0 as i64)
+        None => {
+            Rejection::from(RequestError::new(ErrorCode::TimedOut, "the batch was not committed in time"))
+                .into()
+        }
+    }
 }

@@ -20,6 +20,7 @@ use std::time::Duration;
 use kafka_protocol::error::ResponseError;
 use quire_protocol::batch::Numbering;
 use quire_protocol::{Sequence, TopicId, limits};
+use rustc_hash::FxHashMap;
 use tokio::time::Instant;
 
 use super::request::ProduceTarget;
@@ -34,8 +35,8 @@ const ENTRIES_MAX: usize = limits::BROKER_PARTITIONS_MAX as usize;
 pub(crate) struct RejectedBatches {
     /// The first batch for a partition, if it was rejected.
     first: HashMap<u64, Blocked>,
-    /// The topic that last had each name, by a hash of name and partition.
-    topics: HashMap<u64, TopicId>,
+    /// The topic that last had each name, by a keyed hash of name and partition, which clients cannot predict.
+    topics: FxHashMap<u64, TopicId>,
     /// The latest batch whose response had a retriable error.
     retriable: HashMap<u64, (Instant, Sequence)>,
 }

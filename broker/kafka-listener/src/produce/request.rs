@@ -14,14 +14,13 @@ use crate::schemas;
 /// From this version on topics are named by their id.
 pub(super) const TOPIC_ID_VERSION: i16 = 13;
 
-#[derive(Debug)]
 pub(crate) struct ParsedProduce {
     /// A null or empty id is `None`.
     pub transactional_id: Option<Arc<str>>,
     pub acks: i16,
     pub timeout_ms: i32,
-    /// Each topic with its partitions and their records.
-    pub topics: Vec<(ProduceTarget, Vec<(i32, BytesMut)>)>,
+    /// Each topic with its partitions' records, which have no memory permit yet.
+    pub topics: Vec<(ProduceTarget, Vec<ReceivedBatch>)>,
 }
 
 /// A topic as the request names it: one of the two is empty.
@@ -33,9 +32,9 @@ pub struct ProduceTarget {
 
 /// One partition's records, not checked yet.
 #[derive(Default)]
-pub(super) struct ReceivedBatch {
-    pub(super) index: i32,
-    pub(super) bytes: BytesMut,
+pub(crate) struct ReceivedBatch {
+    pub index: i32,
+    pub bytes: BytesMut,
     pub(super) memory: Permit,
     /// Why the records were discarded as they arrived.
     pub(super) rejection: Option<Rejection>,
@@ -60,7 +59,9 @@ pub(crate) fn parse(body: BytesMut, version: i16) -> Option<ParsedProduce> {
         }
         let mut batches = Vec::new();
         for _ in 0..fields.read_length(size_of::<i32>())? {
-            batches.push((fields.rest.try_get_i32().ok()?, fields.read_bytes(size_of::<i32>())?));
+            let index = fields.rest.try_get_i32().ok()?;
+            let bytes = fields.read_bytes(size_of::<i32>())?;
+            batches.push(ReceivedBatch { index, bytes, memory: Permit::default(), rejection: None });
             fields.skip_tags()?;
         }
         fields.skip_tags()?;

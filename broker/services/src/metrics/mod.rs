@@ -5,7 +5,7 @@
 mod keyed;
 mod page;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use metrics::{Counter, Gauge, Histogram, Key, Level, Metadata, Recorder, Unit};
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle, PrometheusRecorder};
@@ -296,6 +296,9 @@ pub struct KafkaApiMetrics {
     pub seconds: Histogram,
     pub received_bytes: Counter,
     pub sent_bytes: Counter,
+    pub name: &'static str,
+    /// The responses without errors. The first one creates the series, so that unused APIs have none.
+    successes: OnceLock<Counter>,
 }
 
 impl Metrics {
@@ -401,6 +404,8 @@ impl Metrics {
             seconds: recorder.register_histogram(&key(&KAFKA_REQUEST_SECONDS), &RECORDER_METADATA),
             received_bytes: counter(&KAFKA_RECEIVED_BYTES),
             sent_bytes: counter(&KAFKA_SENT_BYTES),
+            name: api,
+            successes: OnceLock::new(),
         }
     }
 
@@ -412,6 +417,11 @@ impl Metrics {
             Some([]) => count(Some(0)),
             Some(errors) => errors.iter().for_each(|code| count(Some(*code))),
         }
+    }
+
+    /// Like [`Metrics::count_kafka_response`] without errors, which needs no lookup.
+    pub fn count_kafka_success(&self, api: &KafkaApiMetrics) {
+        api.successes.get_or_init(|| self.kafka_responses.for_key(&(api.name, Some(0)))).increment(1);
     }
 
     /// Counts a client that failed to connect or to authenticate, and warns at most once a minute.

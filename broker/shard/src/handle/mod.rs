@@ -270,8 +270,8 @@ impl PartitionHandle {
     /// If this broker does not lead the partition, or cannot commit. The marker can always be sent again.
     pub async fn write_marker(&self, marker: Marker, now: Timestamp) -> Result<MarkerStatus, RequestError> {
         let (replies, mut slots) = ReplyCollector::new(1);
-        let request =
-            ProduceRequest::of_marker(marker, now, self.leader_epoch(), Reply::Once(slots.remove(0)));
+        let reply = Reply::Once(slots.next().expect("it has one slot"));
+        let request = ProduceRequest::of_marker(marker, now, self.leader_epoch(), reply);
         self.produce(request).await.map_err(|refused| refused.0)?;
         replies.wait_for_all().await;
         let ack = replies.take().remove(0).ok_or_else(RequestError::shutting_down)??;

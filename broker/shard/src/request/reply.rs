@@ -101,15 +101,15 @@ impl Drop for OnceReply {
 pub struct ReplyCollector(Arc<Replies>);
 
 impl ReplyCollector {
-    /// Creates a collector, and one reply sender for each of `count` batches.
-    pub fn new(count: usize) -> (ReplyCollector, Vec<OnceReply>) {
+    /// Creates a collector, and one reply sender for each of `count` batches. The collector also waits for senders that are never taken.
+    pub fn new(count: usize) -> (ReplyCollector, impl Iterator<Item = OnceReply>) {
         let replies = Arc::new(Replies {
             given: Mutex::new(vec![None; count]),
             left: AtomicUsize::new(count),
             complete: Notify::new(),
         });
-        let slot = |index| OnceReply { replies: Arc::clone(&replies), index };
-        (ReplyCollector(Arc::clone(&replies)), (0..count).map(slot).collect())
+        let collector = ReplyCollector(Arc::clone(&replies));
+        (collector, (0..count).map(move |index| OnceReply { replies: Arc::clone(&replies), index }))
     }
 
     /// Waits until every batch's reply is sent or its sender is dropped. Cancel-safe.
@@ -134,7 +134,8 @@ mod tests {
 
     #[tokio::test]
     async fn collector_completes_when_every_slot_is_filled_or_dropped() {
-        let (collected, mut slots) = ReplyCollector::new(2);
+        let (collected, slots) = ReplyCollector::new(2);
+        let mut slots = Vec::from_iter(slots);
         let refused = RequestError::new(ErrorCode::DiskFull, "full");
         Reply::Once(slots.remove(1)).send(Err(refused.clone()));
         assert!(collected.wait_for_all().now_or_never().is_none());
@@ -148,6 +149,6 @@ mod tests {
     fn reply_after_take_is_ignored() {
         let (collected, mut slots) = ReplyCollector::new(1);
         assert_eq!(collected.take(), [None]);
-        Reply::Once(slots.remove(0)).send(Err(RequestError::shutting_down()));
+        Reply::Once(slots.next().expect("it has one")).send(Err(RequestError::shutting_down()));
     }
 }

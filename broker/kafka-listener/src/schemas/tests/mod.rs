@@ -146,6 +146,7 @@ fn produce_parser_agrees_with_the_decoder() {
             (theirs.acks, theirs.timeout_ms, theirs.topic_data.len())
         );
         for ((target, batches), topic) in ours.topics.into_iter().zip(theirs.topic_data) {
+            let batches: Vec<_> = batches.into_iter().map(|batch| (batch.index, batch.bytes)).collect();
             let expected = topic
                 .partition_data
                 .into_iter()
