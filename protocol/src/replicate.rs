@@ -14,6 +14,9 @@ use crate::ids::{LeaderEpoch, Offset, Timestamp, TopicPartition};
 use crate::limits;
 use crate::stream::{FieldReader, Frames, StreamError, encode_optional_epoch, encode_partition};
 
+/// The bit in the features of a broker's hello which says that the broker can decode tag 11.
+pub const FEATURE_LOWEST_TIMESTAMPS: u64 = 1;
+
 /// A follower's message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum FollowerMessage {
@@ -97,7 +100,7 @@ pub enum LeaderMessage {
         /// The end offset of that epoch in the leader's log.
         end: Offset,
     },
-    /// Tag 3: announces whole frames, which follow immediately.
+    /// Tag 3, or 11 with a timestamp: announces whole frames, which follow immediately.
     Frames {
         /// The number that identifies the partition on this stream.
         slot: u32,
@@ -107,6 +110,8 @@ pub enum LeaderMessage {
         high_watermark: Offset,
         /// The log start offset.
         log_start: Offset,
+        /// No record in the frames has an earlier timestamp. Only for a follower with [`FEATURE_LOWEST_TIMESTAMPS`].
+        lowest_timestamp: Option<Timestamp>,
     },
     /// Tag 4: the high watermark or the log start moved.
     Watermarks {
@@ -182,6 +187,7 @@ const TAG_TOMBSTONES: u8 = 7;
 const TAG_MARKERS: u8 = 8;
 const TAG_REMOVALS: u8 = 9;
 const TAG_DELETED: u8 = 10;
+const TAG_TIMED_FRAMES: u8 = 11;
 
 impl FollowerMessage {
     /// Longest body (bytes), the entries of a progress vector excluded.
@@ -316,6 +322,7 @@ impl LeaderMessage {
     const ACCEPTED_LEN: usize = 28;
     const DIVERGING_LEN: usize = 16;
     const FRAMES_LEN: usize = 24;
+    const TIMED_FRAMES_LEN: usize = Self::FRAMES_LEN + 8;
     const WATERMARKS_LEN: usize = 20;
     const REFUSED_LEN: usize = 6;
     const CHAIN_LEN: usize = 44;
@@ -333,6 +340,7 @@ impl LeaderMessage {
             TAG_ACCEPTED => Ok(Self::ACCEPTED_LEN),
             TAG_DIVERGING => Ok(Self::DIVERGING_LEN),
             TAG_FRAMES => Ok(Self::FRAMES_LEN),
+            TAG_TIMED_FRAMES => Ok(Self::TIMED_FRAMES_LEN),
             TAG_WATERMARKS => Ok(Self::WATERMARKS_LEN),
             TAG_REFUSED => Ok(Self::REFUSED_LEN),
             TAG_CHAIN => Ok(Self::CHAIN_LEN),
@@ -362,11 +370,15 @@ impl LeaderMessage {
                 epoch: LeaderEpoch(fields.u32()?),
                 end: fields.read_offset()?,
             },
-            TAG_FRAMES => LeaderMessage::Frames {
+            TAG_FRAMES | TAG_TIMED_FRAMES => LeaderMessage::Frames {
                 slot: fields.u32()?,
                 length: check_frames_length(fields.u32()?)?,
                 high_watermark: fields.read_offset()?,
                 log_start: fields.read_offset()?,
+                lowest_timestamp: match tag {
+                    TAG_TIMED_FRAMES => Some(Timestamp(i64::from_le_bytes(fields.take()?))),
+                    _ => None,
+                },
             },
             TAG_WATERMARKS => LeaderMessage::Watermarks {
                 slot: fields.u32()?,
@@ -414,11 +426,14 @@ impl LeaderMessage {
                 out.extend_from_slice(&epoch.0.to_le_bytes());
                 encode_offsets(&[*end], out);
             }
-            LeaderMessage::Frames { slot, length, high_watermark, log_start } => {
-                out.push(TAG_FRAMES);
+            LeaderMessage::Frames { slot, length, high_watermark, log_start, lowest_timestamp } => {
+                out.push(if lowest_timestamp.is_some() { TAG_TIMED_FRAMES } else { TAG_FRAMES });
                 out.extend_from_slice(&slot.to_le_bytes());
                 out.extend_from_slice(&length.to_le_bytes());
                 encode_offsets(&[*high_watermark, *log_start], out);
+                if let Some(lowest) = lowest_timestamp {
+                    out.extend_from_slice(&lowest.0.to_le_bytes());
+                }
             }
             LeaderMessage::Watermarks { slot, high_watermark, log_start } => {
                 out.push(TAG_WATERMARKS);

@@ -58,7 +58,8 @@ pub async fn copy_partition(
                 .push(store_page(&**bucket, name(ObjectKind::Page, manifest.pages.len()), &page).await?);
         }
         let object = reseal(&restored, &entry, [source, target.partition]).await?;
-        let (parts, copied) = object.finish(name(ObjectKind::Frames(entry.offsets.start), 0));
+        let kind = object.kind();
+        let (parts, copied) = object.finish(name(kind, 0));
         bucket.put(&copied.name, parts).await?;
         (target.on_progress)(copied.bytes);
         manifest.objects.push(copied);

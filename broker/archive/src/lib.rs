@@ -33,6 +33,7 @@ pub mod restore;
 pub mod rewind;
 pub mod salvage;
 pub mod select;
+mod time_bounds;
 pub mod users;
 pub mod verify;
 
@@ -48,3 +49,4 @@ pub use object::{
     BLOCK_BYTES, Block, Footer, ObjectBuilder, ObjectEntry, check_block, check_footer, load_blocks,
     load_footer,
 };
+pub use time_bounds::TimeBounds;

@@ -4,11 +4,19 @@ use std::sync::Arc;
 
 use quire_protocol::{BrokerId, LeaderEpoch, Offset, TopicId, TopicPartition};
 
+use crate::TimeBounds;
+
+/// Added to the offset in a name that has time bounds. It is above every offset.
+const HAS_BOUNDS: u64 = 10_000_000_000_000_000_000;
+/// The bits that time bounds leave for the random number.
+const ATTEMPT_BITS: u32 = 28;
+const ATTEMPT_MASK: u64 = (1 << ATTEMPT_BITS) - 1;
+
 /// The kind of a partition's object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ObjectKind {
-    /// Frames from this offset on.
-    Frames(Offset),
+    /// Frames from this offset on, and the bounds on their timestamps.
+    Frames(Offset, Option<TimeBounds>),
     /// A manifest.
     Manifest,
     /// A page of a manifest.
@@ -33,7 +41,11 @@ impl ObjectName {
     pub fn under(self, prefix: &str) -> Arc<str> {
         let ObjectName { kind, generation, leader_epoch, random } = self;
         Arc::from(match kind {
-            ObjectKind::Frames(first) => {
+            ObjectKind::Frames(Offset(first), bounds) => {
+                let (first, random) = match bounds.zip(first.checked_add(HAS_BOUNDS)) {
+                    Some((bounds, marked)) => (marked, pack(bounds, random)),
+                    None => (first, random),
+                };
                 format!("{prefix}{first:020}-{generation}-{leader_epoch}-{random:016x}.frames")
             }
             ObjectKind::Manifest => {
@@ -48,18 +60,30 @@ impl ObjectName {
         let last = name.rsplit('/').next()?;
         let (stem, extension) = last.split_once('.')?;
         let mut numbers = stem.split('-');
-        let kind = match extension {
-            "frames" => ObjectKind::Frames(Offset(numbers.next()?.parse().ok()?)),
+        let mut kind = match extension {
+            "frames" => ObjectKind::Frames(Offset(numbers.next()?.parse().ok()?), None),
             "manifest" => ObjectKind::Manifest,
             "page" => ObjectKind::Page,
             _ => return None,
         };
         let generation = numbers.next()?.parse().ok()?;
         let leader_epoch = LeaderEpoch(numbers.next()?.parse().ok()?);
-        let random = u64::from_str_radix(numbers.next()?, 16).ok()?;
+        let mut random = u64::from_str_radix(numbers.next()?, 16).ok()?;
+        if let ObjectKind::Frames(Offset(marked @ HAS_BOUNDS..), _) = kind {
+            let lateness_class = (random as u32 >> ATTEMPT_BITS) as u8;
+            let bounds = TimeBounds { lowest_s: (random >> 32) as u32, lateness_class };
+            kind = ObjectKind::Frames(Offset(marked - HAS_BOUNDS), Some(bounds));
+            random &= ATTEMPT_MASK;
+        }
         Some(ObjectName { kind, generation, leader_epoch, random })
             .filter(|parsed| *parsed.under("") == *last)
     }
+}
+
+/// Returns the last number in the name of an object that has time bounds.
+fn pack(bounds: TimeBounds, random: u64) -> u64 {
+    let attempt = (random ^ (random >> ATTEMPT_BITS) ^ (random >> (2 * ATTEMPT_BITS))) & ATTEMPT_MASK;
+    (u64::from(bounds.lowest_s) << 32) | (u64::from(bounds.lateness_class) << ATTEMPT_BITS) | attempt
 }
 
 /// Returns the prefix of a topic's objects.
@@ -163,7 +187,11 @@ mod tests {
     #[test]
     fn only_written_names_parse() {
         for (kind, text) in [
-            (ObjectKind::Frames(Offset(12)), "c/00000000000000000012-5-3-00000000000000ff.frames"),
+            (ObjectKind::Frames(Offset(12), None), "c/00000000000000000012-5-3-00000000000000ff.frames"),
+            (
+                ObjectKind::Frames(Offset(12), Some(TimeBounds { lowest_s: 0x6b49_d200, lateness_class: 3 })),
+                "c/10000000000000000012-5-3-6b49d200300000ff.frames",
+            ),
             (ObjectKind::Manifest, "c/00000000000000000005-3-00000000000000ff.manifest"),
             (ObjectKind::Page, "c/00000000000000000005-3-00000000000000ff.page"),
         ] {
@@ -175,7 +203,7 @@ mod tests {
                 format!("{text}.bak"),
                 format!("{text}.copy.tmp"),
                 text.replace('.', "-1."),
-                text.replace("/0", "/"),
+                text.replace("/0", "/").replace("/1", "/"),
             ] {
                 assert_eq!(ObjectName::parse(completed(&copy)), None, "{copy}");
             }

@@ -13,7 +13,8 @@ use quire_storage::Slice;
 use quire_storage::epochs::EpochStart;
 
 use crate::codec::{self, stored};
-use crate::{ArchiveError, Bucket};
+use crate::names::ObjectKind;
+use crate::{ArchiveError, Bucket, TimeBounds};
 
 /// The usual limit of a block (bytes). A longer frame gets a block of its own.
 pub const BLOCK_BYTES: usize = 1024 * 1024;
@@ -78,7 +79,8 @@ pub struct Block {
 }
 stored!(Block { offsets, range, max_timestamp, hash });
 
-/// Collects frames into an object, without copying them. It hashes every byte, so it belongs on a thread that may block.
+/// Collects frames into an object, without copying them. It hashes every byte and reads every record,
+/// so it belongs on a thread that may block.
 #[derive(Debug)]
 pub struct ObjectBuilder {
     block_bytes: u64,
@@ -92,6 +94,11 @@ pub struct ObjectBuilder {
     epochs: Vec<EpochStart>,
     max_append_time: Timestamp,
     last_frame: Option<FrameHeader>,
+    lowest_timestamp: Timestamp,
+    /// The highest timestamp in the closed blocks.
+    closed_max_timestamp: Timestamp,
+    /// The most by which a record is earlier than one in the blocks before its own.
+    lateness_ms: i64,
 }
 
 impl Footer {
@@ -139,6 +146,9 @@ impl ObjectBuilder {
             epochs: Vec::new(),
             max_append_time: Timestamp::NONE,
             last_frame: None,
+            lowest_timestamp: Timestamp(i64::MAX),
+            closed_max_timestamp: Timestamp::NONE,
+            lateness_ms: 0,
         }
     }
 
@@ -189,6 +199,12 @@ impl ObjectBuilder {
         &self.epochs
     }
 
+    /// Returns the kind for the name of the object with the frames so far.
+    pub fn kind(&self) -> ObjectKind {
+        let first = self.closed.first().unwrap_or(&self.open).offsets.start;
+        ObjectKind::Frames(first, TimeBounds::new(self.lowest_timestamp, self.lateness_ms))
+    }
+
     /// Returns the parts for [`Bucket::put`], and the entry for the manifest.
     pub fn finish(mut self, name: Arc<str>) -> (Vec<Bytes>, ObjectEntry) {
         self.open.offsets.end = self.end;
@@ -223,6 +239,10 @@ impl ObjectBuilder {
         self.open.offsets.end = header.next_offset();
         self.open.range.end += header.frame_len() as u64;
         self.open.max_timestamp = self.open.max_timestamp.max(max_timestamp(&header, batch));
+        let lowest =
+            BatchHeader::parse(batch).map_or(Timestamp::NONE, |it| batch::lowest_timestamp(&it, batch));
+        self.lowest_timestamp = self.lowest_timestamp.min(lowest);
+        self.lateness_ms = self.lateness_ms.max(self.closed_max_timestamp.0.saturating_sub(lowest.0));
         self.max_append_time = self.max_append_time.max(header.append_time);
         if self.last_frame.is_none_or(|last| last.leader_epoch != header.leader_epoch) {
             self.epochs.push(EpochStart { epoch: header.leader_epoch, start_offset: header.base_offset });
@@ -233,6 +253,7 @@ impl ObjectBuilder {
     fn close_block(&mut self) {
         self.open.hash = self.hasher.finalize().into();
         self.hasher.reset();
+        self.closed_max_timestamp = self.closed_max_timestamp.max(self.open.max_timestamp);
         let next = Block::empty(self.open.offsets.end, self.open.range.end);
         self.closed.push(std::mem::replace(&mut self.open, next));
     }

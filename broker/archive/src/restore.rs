@@ -137,7 +137,8 @@ impl PartitionPlan {
             manifest.aborted.push(aborted);
         }
         if builder.bytes() > 0 {
-            let (parts, entry) = builder.finish(name(ObjectKind::Frames(from)));
+            let kind = builder.kind();
+            let (parts, entry) = builder.finish(name(kind));
             bucket.put(&entry.name, parts).await?;
             manifest.objects.push(entry);
         }

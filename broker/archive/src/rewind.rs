@@ -47,7 +47,8 @@ impl Rewind {
                 footer.aborted.retain(|aborted| aborted.first_offset < end);
                 let mut builder = ObjectBuilder::new(object.offsets.start, BLOCK_BYTES);
                 builder.push(&slice_of(blocks, end), &footer.aborted);
-                let (parts, entry) = builder.finish(name(ObjectKind::Frames(object.offsets.start)));
+                let kind = builder.kind();
+                let (parts, entry) = builder.finish(name(kind));
                 bucket.put(&entry.name, parts).await?;
                 object = entry;
             }

@@ -1,5 +1,6 @@
 //! Finds where a range of timestamps ends in a partition, and whether retention or a trim has deleted some of it.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use quire_host::clock::Clock;
@@ -8,6 +9,7 @@ use quire_protocol::transaction::IsolationLevel;
 use quire_protocol::{Offset, TimeRange, Timestamp};
 use quire_shard::PartitionHandle;
 use quire_shard::error::Result;
+use quire_storage::TimesEnd;
 use tokio::time::{Instant, timeout_at};
 
 use super::caller::Caller;
@@ -18,7 +20,8 @@ use super::reading::{archived, readable_end};
 const END_LOOKUP_TIME_MAX: Duration = Duration::from_secs(3);
 
 /// Returns an offset from which on no readable record is in `times`. The search starts at `start`, and the request began at `begun`.
-/// Returns `None` if the end is unknown, because the log is damaged or the search is too slow. The client then reads to the log's end.
+/// Returns `None` if the end is unknown, because the search has failed or timed out without progress.
+/// The client then reads to the log's end.
 pub(super) async fn find_end(
     caller: &Caller,
     partition: &PartitionHandle,
@@ -33,10 +36,40 @@ pub(super) async fn find_end(
         return Some(end);
     }
 
-    let lookup = look_up(caller, partition, isolation, move |log| log.reader.end_of_times(times, start..end));
-    let found = timeout_at(begun + END_LOOKUP_TIME_MAX, lookup).await.ok()?.ok()?;
-    // The archive's manifests have no lowest timestamps, so any offset that is only there may be in the range.
-    Some(found.unwrap_or_else(|| partition.reader().log_start().clamp(start, end)))
+    let mut offsets = start..end;
+    let search = Box::pin(narrow_to_times(caller, partition, times, isolation, &mut offsets));
+    let is_complete = matches!(timeout_at(begun + END_LOOKUP_TIME_MAX, search).await, Ok(Ok(())));
+    (is_complete || offsets.end < end).then_some(offsets.end)
+}
+
+/// Lowers the end of `offsets` step by step, so that a search that fails or times out keeps its progress.
+async fn narrow_to_times(
+    caller: &Caller,
+    partition: &PartitionHandle,
+    times: TimeRange,
+    isolation: IsolationLevel,
+    offsets: &mut Range<Offset>,
+) -> Result<()> {
+    // Other lookups get their turn between the steps.
+    loop {
+        let searched = offsets.clone();
+        match look_up(caller, partition, isolation, move |log| log.reader.end_of_times(times, searched))
+            .await?
+        {
+            TimesEnd::At(end) => {
+                offsets.end = end;
+                return Ok(());
+            }
+            TimesEnd::Before(end) => offsets.end = end,
+            TimesEnd::Absent => break,
+        }
+    }
+
+    offsets.end = partition.reader().log_start().clamp(offsets.start, offsets.end);
+    match archived::open(caller, partition) {
+        Some(log) if !offsets.is_empty() => archived::narrow_to_times(caller, &log, times, offsets).await,
+        _ => Ok(()),
+    }
 }
 
 /// Returns whether a deleted record had the timestamp `from` or a later one. If the timestamps are unknown, this errs towards a loss.

@@ -4,6 +4,7 @@ use std::ops::Deref;
 
 use bytes::Bytes;
 use quire_protocol::frame::{self, FrameError, FrameHeader, FrameSeed};
+use quire_protocol::ids::Timestamp;
 
 /// One whole and intact frame of a partition. It dereferences to the frame's bytes.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -11,6 +12,7 @@ pub struct CheckedFrame {
     seed: FrameSeed,
     header: FrameHeader,
     bytes: Bytes,
+    lowest_timestamp: Option<Timestamp>,
 }
 
 impl CheckedFrame {
@@ -20,7 +22,12 @@ impl CheckedFrame {
     /// If the frame is cut short, damaged, or another partition's.
     pub fn split_from(seed: FrameSeed, bytes: &mut Bytes) -> Result<CheckedFrame, FrameError> {
         let header = FrameHeader::check(seed, bytes)?;
-        Ok(CheckedFrame { seed, header, bytes: bytes.split_to(header.frame_len()) })
+        Ok(CheckedFrame { seed, header, bytes: bytes.split_to(header.frame_len()), lowest_timestamp: None })
+    }
+
+    /// Adds the leader's lower bound on the timestamps of the frame's records, which spares the log a walk of them.
+    pub fn with_lowest_timestamp(self, lowest_timestamp: Option<Timestamp>) -> CheckedFrame {
+        CheckedFrame { lowest_timestamp, ..self }
     }
 
     /// The frame's header.
@@ -36,6 +43,10 @@ impl CheckedFrame {
     /// Returns the frame's bytes.
     pub fn into_bytes(self) -> Bytes {
         self.bytes
+    }
+
+    pub(crate) fn lowest_timestamp(&self) -> Option<Timestamp> {
+        self.lowest_timestamp
     }
 
     /// The seed of the partition for which the frame was checked.

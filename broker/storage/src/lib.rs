@@ -74,7 +74,9 @@ pub use mmap::PrefaultedMemory;
 pub use open_segments::OpenSegments;
 pub use poison::{PoisonReason, ResourceShortage};
 pub use producers::ProducerSnapshot;
-pub use reader::{Frames, LogReader, ReadAhead, Residency, Scrub, ScrubStepResult, Slice};
+pub use reader::{
+    Frames, LogReader, ReadAhead, Residency, Scrub, ScrubStepResult, Slice, TimesEnd, each_timestamp,
+};
 pub use recovery::{Corruption, RecoveryReport, TornTail};
 pub use removals::CompactionBounds;
 pub use repair::SourceState;

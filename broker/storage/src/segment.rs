@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, RwLock};
 
 use arc_swap::ArcSwapOption;
+use quire_protocol::batch::lowest_timestamp_if_cheap;
 use quire_protocol::frame::{self, FrameHeader};
 use quire_protocol::ids::{Offset, Timestamp};
 use quire_protocol::limits;
@@ -20,7 +21,7 @@ use crate::index::{SegmentIndex, max_record_timestamp};
 use crate::manifest::{SealedBounds, SegmentEntry, SegmentFile, SegmentName};
 use crate::mmap::Mapping;
 use crate::open_segments::{Entry, OpenSegments};
-use crate::timestamps::Spans;
+use crate::timestamps::{self, Spans};
 
 #[derive(Debug)]
 pub(crate) struct Segment {
@@ -155,7 +156,11 @@ impl Segment {
             max_timestamp: AtomicI64::new(extent.max_timestamp.0),
             last_append: Mutex::new(None),
             searched: Mutex::new(None),
-            spans: Mutex::new(Spans::whole(extent.position, None)),
+            spans: Mutex::new(Spans::whole(
+                name.base_offset..extent.end,
+                extent.position,
+                timestamps::UNKNOWN,
+            )),
             first_append_time: AtomicI64::new(i64::MIN),
             last_append_time: AtomicI64::new(extent.last_append_time.0),
             aged_position: AtomicU64::new(extent.position),
@@ -223,6 +228,13 @@ impl Segment {
     /// Locks the lowest timestamps of the segment's parts. Never hold the lock during I/O.
     pub(crate) fn spans(&self) -> MutexGuard<'_, Spans> {
         lock(&self.spans)
+    }
+
+    /// Takes the lowest timestamps from the segments that this one replaces. It must have no record that they lack.
+    pub(crate) fn inherit_spans(&self, sources: &[Arc<Segment>]) {
+        let mut spans = self.spans();
+        sources.iter().for_each(|source| spans.overlay(&source.spans()));
+        spans.coarsen();
     }
 
     pub(crate) fn time_search_progress(&self) -> Option<TimeSearchProgress> {
@@ -343,8 +355,8 @@ impl Segment {
         SegmentEntry { name: self.name, sealed: Some(self.sealed_bounds()), is_compacted: false }
     }
 
-    /// Publishes a frame that was written at the end. Only the owner calls this. `lowest` is the lowest timestamp of its
-    /// records, if that is known.
+    /// Publishes a frame that was written at the end. Only the owner calls this. `lowest` is a lower bound on the timestamps of
+    /// its records, if one is known.
     pub(crate) fn push(&self, frame: &FrameHeader, batch: &[u8], lowest: Option<Timestamp>) {
         let position = self.position.load(Ordering::Relaxed);
         {
@@ -353,7 +365,8 @@ impl Segment {
                 index.add_frame(frame, batch, position, self.index_interval);
             }
         }
-        self.spans().push(frame.frame_len() as u64, lowest);
+        let lowest = lowest.or_else(|| lowest_timestamp_if_cheap(batch)).unwrap_or(timestamps::UNKNOWN);
+        self.spans().push(frame.next_offset(), frame.frame_len() as u64, lowest);
         if position == 0 {
             self.set_first_append_time(frame.append_time);
         }

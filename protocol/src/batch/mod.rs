@@ -14,6 +14,7 @@ mod compression;
 mod decoder;
 mod header;
 mod keyed;
+mod lowest;
 mod marker;
 mod numbering;
 mod raw;
@@ -33,6 +34,7 @@ pub use header::{
     is_control, is_transactional, mark_transactional, seal, set_append_time, stamp,
 };
 pub use keyed::{IndexedRecord, KeyedRecord, scan_indexed_records, scan_keyed_records};
+pub use lowest::{lowest_timestamp, lowest_timestamp_if_cheap};
 pub use marker::Marker;
 pub use numbering::{Numbering, ProducerIdentity, number};
 pub use record::{Header, Record};

@@ -366,7 +366,20 @@ fn replicate_messages_are_frozen() {
             "replicate-diverging",
             LeaderMessage::Diverging { slot, epoch: LeaderEpoch(5), end: Offset(18_410) },
         ),
-        ("replicate-frames", LeaderMessage::Frames { slot, length: 4096, high_watermark, log_start }),
+        (
+            "replicate-frames",
+            LeaderMessage::Frames { slot, length: 4096, high_watermark, log_start, lowest_timestamp: None },
+        ),
+        (
+            "replicate-timed-frames",
+            LeaderMessage::Frames {
+                slot,
+                length: 4096,
+                high_watermark,
+                log_start,
+                lowest_timestamp: Some(Timestamp(1_371_081_600_000)),
+            },
+        ),
         ("replicate-watermarks", LeaderMessage::Watermarks { slot, high_watermark, log_start }),
         ("replicate-refused", LeaderMessage::Refused { slot, code: ErrorCode::FencedLeaderEpoch }),
         ("replicate-chain", LeaderMessage::Chain { slot, end: Offset(18_400), chain: Chain([0xc4; 32]) }),

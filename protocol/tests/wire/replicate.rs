@@ -50,7 +50,10 @@ fn any_leader_message() -> impl Strategy<Value = LeaderMessage> {
         |([slot, epoch], (from, high_watermark, log_start), length, code, which)| match which {
             0 => LeaderMessage::Accepted { slot, from, high_watermark, log_start },
             1 => LeaderMessage::Diverging { slot, epoch: LeaderEpoch(epoch), end: from },
-            2 => LeaderMessage::Frames { slot, length, high_watermark, log_start },
+            2 => {
+                let lowest_timestamp = (epoch % 2 == 0).then_some(Timestamp(from.0 as i64 - 1));
+                LeaderMessage::Frames { slot, length, high_watermark, log_start, lowest_timestamp }
+            }
             3 => LeaderMessage::Watermarks { slot, high_watermark, log_start },
             4 => LeaderMessage::Refused { slot, code },
             5 => LeaderMessage::Tombstones { slot, end: from },

@@ -8,7 +8,6 @@ use quire_storage::Residency;
 use super::draft::Draft;
 use super::{JobContext, JobError, JobOutput, Result};
 use crate::ObjectBuilder;
-use crate::names::ObjectKind;
 
 /// Adds a few objects at the head's end.
 pub(super) async fn extend(mut draft: Draft<'_>, range: UploadRange) -> Result<JobOutput> {
@@ -72,7 +71,7 @@ async fn put_objects(draft: &mut Draft<'_>, range: UploadRange, count: usize) ->
             // Only the first frame can be out of order, if it starts before a trim; its epoch is then listed already.
             let _ = draft.manifest.epochs.assign(epoch.epoch, epoch.start_offset);
         }
-        let name = draft.new_name(ObjectKind::Frames(from));
+        let name = draft.new_name(object.kind());
         let (parts, entry) = object.finish(name.clone());
         draft.manifest.objects.push(entry);
         puts.push(async move { bucket.put(&name, parts).await });

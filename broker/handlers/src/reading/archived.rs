@@ -7,10 +7,11 @@ use quire_archive::read::BlockFrames;
 use quire_base::tasks::blocking;
 use quire_protocol::aborted::AbortedTransactions;
 use quire_protocol::transaction::IsolationLevel;
-use quire_protocol::{LeaderEpoch, Offset, Timestamp};
-use quire_services::archive::reader::ArchivedLog;
+use quire_protocol::{LeaderEpoch, Offset, TimeRange, Timestamp};
+use quire_services::archive::reader::{ArchivedLog, Candidate};
 use quire_shard::PartitionHandle;
 use quire_shard::error::Result;
+use quire_storage::each_timestamp;
 use quire_storage::epochs::EpochCache;
 
 use super::frames::{StoredFrame, split_frames};
@@ -49,6 +50,51 @@ pub(crate) async fn offset_at_time(
         }
     }
     Ok(None)
+}
+
+/// Lowers the end of `offsets` to the offset after their last record whose timestamp is in `times`. Aborted records count.
+/// If the search fails or is cancelled, the offsets still include all those records.
+pub(crate) async fn narrow_to_times(
+    caller: &Caller,
+    log: &ArchivedLog,
+    times: TimeRange,
+    offsets: &mut Range<Offset>,
+) -> Result<()> {
+    // This broker's metadata does not list the newest archived offsets yet.
+    if log.head.end < offsets.end {
+        return Ok(());
+    }
+    // The consumer must notice a trim that has passed the start meanwhile.
+    offsets.start = offsets.start.max(log.head.start).min(offsets.end);
+
+    while let Some(candidate) = log.last_candidate(times, offsets.clone()).await? {
+        let (Candidate::Block { end } | Candidate::Unbounded { end }) = candidate;
+        offsets.end = offsets.end.min(end);
+        // A search of such objects would download as much as the consumer does.
+        if matches!(candidate, Candidate::Unbounded { .. }) {
+            return Ok(());
+        }
+
+        let Some((block, held)) = log.find_block(Offset(offsets.end.0 - 1), None).await? else {
+            return Ok(());
+        };
+        let start = block.offsets().start.max(offsets.start);
+        let searched = start..offsets.end;
+        let permit = caller.time_lookups.reserve_briefly().await;
+        let search = move || {
+            let _resources = (permit, held);
+            end_of_times(&block, times, &searched)
+        };
+        match blocking(search).await {
+            Some(end) => {
+                offsets.end = end;
+                return Ok(());
+            }
+            None => offsets.end = start,
+        }
+    }
+    offsets.end = offsets.start;
+    Ok(())
 }
 
 /// Returns whether a record before the log start had this timestamp or a later one. `None` if the archive lacks some of the timestamps.
@@ -147,6 +193,20 @@ pub(crate) async fn epochs_from(
     }
     epochs.forget_before(log.head.start);
     Ok(Arc::new(epochs))
+}
+
+fn end_of_times(block: &BlockFrames, times: TimeRange, offsets: &Range<Offset>) -> Option<Offset> {
+    let mut end = None;
+    // The end of `offsets` may lie inside a frame.
+    let slice = block.read(offsets.start..block.offsets().end, usize::MAX, IsolationLevel::ReadUncommitted);
+    for frame in split_frames(&slice) {
+        each_timestamp(&frame.batch(), |offset, timestamp| {
+            if offsets.contains(&offset) && times.contains(timestamp) {
+                end = Some(Offset(offset.0 + 1));
+            }
+        });
+    }
+    end
 }
 
 fn visible_frames(

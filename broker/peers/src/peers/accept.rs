@@ -10,6 +10,7 @@ use quinn::{Connection, Endpoint, Incoming, RecvStream, SendStream, ServerConfig
 use quire_base::tasks::spawn;
 use quire_node::net::endpoint::close_code;
 use quire_node::tls::peers::PeerIdentity;
+use quire_protocol::replicate::FEATURE_LOWEST_TIMESTAMPS;
 use quire_protocol::rpc::PROTOCOL_VERSION;
 use quire_protocol::rpc::peer::{self, Failure, HelloRequest, HelloResponse, request, response};
 use quire_protocol::stream::{PREFIX_LEN, StreamKind};
@@ -194,28 +195,31 @@ async fn serve(shared: &Arc<PeersInner>, lane: Lane, connection: Connection) {
     quire_transport::fit_send_window(&connection);
     let greeted =
         timeout(limits::PEER_MESSAGE_TIME_MAX, exchange_hello(shared, from, lane, &connection)).await;
-    if let Err(why) = greeted.unwrap_or_else(|_| Err("hello timed out".to_owned())) {
-        tracing::info!(%address, broker = from.0, why, "a broker's connection was refused");
-        return connection.close(close_code(ErrorCode::InvalidRequest), b"the hello exchange failed");
-    }
+    let features = match greeted.unwrap_or_else(|_| Err("hello timed out".to_owned())) {
+        Ok(features) => features,
+        Err(why) => {
+            tracing::info!(%address, broker = from.0, why, "a broker's connection was refused");
+            return connection.close(close_code(ErrorCode::InvalidRequest), b"the hello exchange failed");
+        }
+    };
     connection.set_max_concurrent_bi_streams(VarInt::from_u32(lane.streams_max()));
     tracing::debug!(%address, broker = from.0, ?lane, "a broker connected");
     let memory = Arc::new(Semaphore::new(limits::PEER_CONNECTION_BYTES));
     while let Ok((send, recv)) = connection.accept_bi().await {
         let shared = Arc::clone(shared);
         let memory = Arc::clone(&memory);
-        spawn(async move { serve_stream(&shared, from, lane, &memory, send, recv).await });
+        spawn(async move { serve_stream(&shared, from, features, lane, &memory, send, recv).await });
     }
     tracing::debug!(%address, broker = from.0, ?lane, "a broker disconnected");
 }
 
-/// Runs the hello exchange. A rejected caller gets the reason, and time to read it.
+/// Runs the hello exchange, and returns the caller's features. A rejected caller gets the reason, and time to read it.
 async fn exchange_hello(
     shared: &PeersInner,
     from: BrokerId,
     lane: Lane,
     connection: &Connection,
-) -> Result<(), String> {
+) -> Result<u64, String> {
     let (mut send, mut recv) = connection.accept_bi().await.map_err(|error| error.to_string())?;
     expect_kind(&mut recv, StreamKind::Rpc).await?;
     let length = message::read_length(&mut recv, limits::HELLO_BYTES_MAX).await?;
@@ -228,7 +232,7 @@ async fn exchange_hello(
     let body = match &checked {
         Ok(()) => response::Body::Hello(HelloResponse {
             version: PROTOCOL_VERSION,
-            features: 0,
+            features: FEATURE_LOWEST_TIMESTAMPS,
             cluster_id: shared.cluster_id.to_string(),
             broker_id: shared.broker.0,
             software_version: shared.version.to_owned(),
@@ -238,7 +242,7 @@ async fn exchange_hello(
     let response = message::encode_response(&peer::Response { body: Some(body) });
     send.write_all(&response).await.map_err(|error| error.to_string())?;
     let _ = send.finish();
-    let Err(failure) = checked else { return Ok(()) };
+    let Err(failure) = checked else { return Ok(hello.features) };
     let _ = send.stopped().await;
     Err(failure.message)
 }
@@ -335,6 +339,7 @@ fn limit_response_size(body: response::Body) -> peer::Response {
 async fn serve_stream(
     shared: &PeersInner,
     from: BrokerId,
+    features: u64,
     lane: Lane,
     memory: &Semaphore,
     mut send: SendStream,
@@ -345,7 +350,7 @@ async fn serve_stream(
         Ok(Ok(StreamKind::Replicate)) if lane == Lane::Data => {
             let handler = shared.routes().replicate.clone();
             match handler {
-                Some(handler) => return handler(from, send, recv).await,
+                Some(handler) => return handler(from, features, send, recv).await,
                 None => ErrorCode::Unavailable,
             }
         }

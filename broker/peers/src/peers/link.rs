@@ -10,6 +10,7 @@ use quire_base::random::random;
 use quire_node::config::HostPort;
 use quire_node::tls::peers::{PeerIdentity, RevokedSerials, broker_name};
 use quire_protocol::backoff::ExponentialBackoff;
+use quire_protocol::replicate::FEATURE_LOWEST_TIMESTAMPS;
 use quire_protocol::rpc::PROTOCOL_VERSION;
 use quire_protocol::rpc::peer::{self, HelloRequest, HelloResponse, request, response};
 use quire_protocol::{BrokerId, limits};
@@ -160,7 +161,7 @@ impl Link {
         let hello = HelloRequest {
             version_min: PROTOCOL_VERSION,
             version_max: PROTOCOL_VERSION,
-            features: 0,
+            features: FEATURE_LOWEST_TIMESTAMPS,
             cluster_id: shared.cluster_id.to_string(),
             lane: self.lane.number(),
             software_version: shared.version.to_owned(),

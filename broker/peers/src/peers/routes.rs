@@ -18,7 +18,8 @@ use super::{Peers, PeersInner};
 
 type RequestHandler =
     Arc<dyn Fn(BrokerId, request::Body) -> BoxFuture<'static, response::Body> + Send + Sync>;
-type StreamHandler = Arc<dyn Fn(BrokerId, SendStream, RecvStream) -> BoxFuture<'static, ()> + Send + Sync>;
+type StreamHandler =
+    Arc<dyn Fn(BrokerId, u64, SendStream, RecvStream) -> BoxFuture<'static, ()> + Send + Sync>;
 
 #[derive(Default)]
 pub(super) struct Routes {
@@ -63,13 +64,14 @@ impl Peers {
         assert!(before.is_none(), "a request has one handler");
     }
 
-    /// Serves replicate streams from now on, after their prefix was read. A stream ends with its future.
+    /// Serves replicate streams from now on, after their prefix was read. `serve` gets the caller and the features in its hello.
+    /// A stream ends with its future.
     pub(crate) fn register_replicate_streams<F: Future<Output = ()> + Send + 'static>(
         &self,
-        serve: impl Fn(BrokerId, SendStream, RecvStream) -> F + Send + Sync + 'static,
+        serve: impl Fn(BrokerId, u64, SendStream, RecvStream) -> F + Send + Sync + 'static,
     ) {
         self.shared.routes().replicate =
-            Some(Arc::new(move |from, send, recv| serve(from, send, recv).boxed()));
+            Some(Arc::new(move |from, features, send, recv| serve(from, features, send, recv).boxed()));
     }
 }
 

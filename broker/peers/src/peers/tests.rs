@@ -33,7 +33,7 @@ fn serve_echo(peers: &Peers) -> Arc<AtomicUsize> {
         served.fetch_add(1, Ordering::Relaxed);
         std::future::pending()
     });
-    peers.register_replicate_streams(|_, mut send, mut recv| async move {
+    peers.register_replicate_streams(|_, _, mut send, mut recv| async move {
         while let Ok(Some(chunk)) = recv.read_chunk(usize::MAX, true).await {
             if send.write_chunk(chunk.bytes).await.is_err() {
                 return;

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quinn::{RecvStream, SendStream};
 use quire_protocol::frame::Chain;
-use quire_protocol::replicate::{FollowerMessage, LeaderMessage};
+use quire_protocol::replicate::{FEATURE_LOWEST_TIMESTAMPS, FollowerMessage, LeaderMessage};
 use quire_protocol::stream::StreamError;
 use quire_protocol::{BrokerId, Offset, limits};
 use quire_shard::feed::{Feed, Next, Requests, TooManyPartitions};
@@ -37,12 +37,21 @@ enum StreamEnd {
     TooMany(#[from] TooManyPartitions),
 }
 
-/// Serves a stream that `follower` opened, until it ends.
-pub async fn serve(partitions: Partitions, follower: BrokerId, mut send: SendStream, recv: RecvStream) {
+/// Serves a stream that `follower` opened, until it ends. `features` are those in its hello.
+pub async fn serve(
+    partitions: Partitions,
+    follower: BrokerId,
+    features: u64,
+    mut send: SendStream,
+    recv: RecvStream,
+) {
     // Each read locks the connection, and a message takes three.
     let mut recv = BufReader::new(recv);
     let link = Arc::new(Downlink::measured(follower, partitions.health()));
-    let sending = StreamSender::new(&link, &partitions, &mut send);
+    let mut sending = StreamSender::new(&link, &partitions, &mut send);
+    if features & FEATURE_LOWEST_TIMESTAMPS == 0 {
+        sending.feed.omit_lowest_timestamps();
+    }
     let end = tokio::select! {
         end = receive_all(&link, &partitions, &mut recv) => end,
         end = sending.run() => end,

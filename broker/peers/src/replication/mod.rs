@@ -45,8 +45,8 @@ pub fn start(
         memory: FrameMemory::new(memory_bytes),
     };
     peers.register(request_kind!(Repair), partitions.clone(), repair::respond);
-    peers.register_replicate_streams(move |from, send, recv| {
-        leader::serve(partitions.clone(), from, send, recv)
+    peers.register_replicate_streams(move |from, features, send, recv| {
+        leader::serve(partitions.clone(), from, features, send, recv)
     });
     spawn(task.run(outgoing))
 }

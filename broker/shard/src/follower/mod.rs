@@ -277,12 +277,14 @@ impl FollowerRole {
                 };
                 self.handle_input(core, now, input);
             }
-            LeaderMessage::Frames { high_watermark, log_start, .. } => {
+            LeaderMessage::Frames { high_watermark, log_start, lowest_timestamp, .. } => {
                 if self.follower.is_fetching() {
                     if !self.is_in_sync {
                         core.shared.set_leader_high_watermark(high_watermark);
                     }
-                    self.queued.extend(frames.0);
+                    self.queued.extend(
+                        frames.0.into_iter().map(|frame| frame.with_lowest_timestamp(lowest_timestamp)),
+                    );
                     self.watermarks = Some((high_watermark, log_start));
                 }
             }

@@ -11,7 +11,7 @@ use quire_engine::mutant::{self, Mutant};
 use quire_engine::replication::Progress;
 use quire_protocol::frame::Chain;
 use quire_protocol::replicate::{self, Follow, FollowerMessage, LeaderMessage};
-use quire_protocol::{ErrorCode, LeaderEpoch, Offset, TopicPartition, limits};
+use quire_protocol::{ErrorCode, LeaderEpoch, Offset, Timestamp, TopicPartition, limits};
 use quire_storage::{LogReader, ReadError, Residency, Slice};
 use rustc_hash::FxHashMap;
 
@@ -225,6 +225,16 @@ struct Cursor {
     is_reading: bool,
 }
 
+impl Cursor {
+    /// Returns a lower bound on the timestamps of the unsent records before `end`.
+    fn lowest_timestamp(&self, end: Offset) -> Option<Timestamp> {
+        let lowest = self.handle.reader().lowest_timestamp(self.next..end);
+        // A replica that has stopped leading may have replaced those records since they were read.
+        let role = self.handle.role();
+        if role.is_leading && role.leader_epoch == self.leader_epoch { lowest } else { None }
+    }
+}
+
 /// The half of a replication stream that sends records to the follower.
 #[derive(Debug)]
 pub struct Feed {
@@ -249,6 +259,7 @@ pub struct Feed {
     last_chain_slot: u32,
     /// The accepted slots whose logs have deleted records, until their timestamps are looked up.
     deleted_slots: BTreeSet<u32>,
+    sends_lowest_timestamps: bool,
 }
 
 impl Feed {
@@ -268,7 +279,13 @@ impl Feed {
             cold_queue: VecDeque::new(),
             last_chain_slot: 0,
             deleted_slots: BTreeSet::new(),
+            sends_lowest_timestamps: true,
         }
+    }
+
+    /// Sends frames without their lowest timestamp, which a follower of 0.2.0 cannot decode.
+    pub fn omit_lowest_timestamps(&mut self) {
+        self.sends_lowest_timestamps = false;
     }
 
     /// Lets a simulator, whose disk has no page cache, decide whether frames are in memory. One read runs at a time from now on, so that
@@ -493,12 +510,18 @@ impl Feed {
         match read {
             Ok(slice) if slice.bytes == 0 => self.send_watermarks(slot),
             Ok(slice) => {
+                let lowest_timestamp = if self.sends_lowest_timestamps {
+                    cursor.lowest_timestamp(slice.next_offset)
+                } else {
+                    None
+                };
                 cursor.next = slice.next_offset;
                 cursor.credit -= slice.bytes as i64;
                 cursor.last_sent = readable_range(&cursor.handle);
                 let (high_watermark, log_start) = cursor.last_sent;
                 let length = slice.bytes as u32;
-                let message = LeaderMessage::Frames { slot, length, high_watermark, log_start };
+                let message =
+                    LeaderMessage::Frames { slot, length, high_watermark, log_start, lowest_timestamp };
                 // A later append marks the slot again.
                 if cursor.next < cursor.handle.reader().end_offset() {
                     self.enqueue(slot);

@@ -310,7 +310,11 @@ fn a_marker_wakes_the_readers_of_a_follower_which_remembers_it_as_leader() {
         let read = leader.handle().reader().read(Offset(offset), 1024, high_watermark, Residency::Any);
         let frames: Vec<Bytes> = read.expect("it is committed").frames.into_iter().collect();
         let length = frames[0].len() as u32;
-        from_leader(&mut rig, LeaderMessage::Frames { slot, length, high_watermark, log_start }, frames);
+        from_leader(
+            &mut rig,
+            LeaderMessage::Frames { slot, length, high_watermark, log_start, lowest_timestamp: None },
+            frames,
+        );
         assert_eq!((changes.has_changed().ok(), rig.last_stable_offset()), (Some(true), last_stable_offset));
     }
     let assignment = single_replica(LeaderEpoch(2));

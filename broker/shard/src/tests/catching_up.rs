@@ -77,7 +77,7 @@ impl Follower {
         let slot = self.slot;
         let length = bytes as u32;
         self.on_leader_message(
-            LeaderMessage::Frames { slot, length, high_watermark, log_start },
+            LeaderMessage::Frames { slot, length, high_watermark, log_start, lowest_timestamp: None },
             frames.to_vec(),
         );
         bytes as u64
@@ -218,4 +218,17 @@ fn copied_records_keep_their_age_if_the_replica_leads_before_its_next_check() {
     follower.rig.apply_and_run(Event::Configure { partition: PARTITION, assignment, config: Arc::default() });
     (0..4).for_each(|_| follower.rig.advance_and_run(RETENTION_INTERVAL));
     assert_eq!(follower.rig.handle().reader().log_start(), Offset(2));
+}
+
+#[test]
+fn a_follower_stores_the_lowest_timestamp_that_its_leader_announces() {
+    let mut follower = Follower::start(TopicConfig::default());
+    let frames = leader_frames(1);
+    let (slot, length, lowest_timestamp) = (follower.slot, frames[0].len() as u32, Some(Timestamp(-7)));
+    let (high_watermark, log_start) = (Offset::ZERO, Offset::ZERO);
+    follower.on_leader_message(
+        LeaderMessage::Frames { slot, length, high_watermark, log_start, lowest_timestamp },
+        frames,
+    );
+    assert_eq!(follower.rig.handle().reader().lowest_timestamp(Offset(0)..Offset(1)), lowest_timestamp);
 }

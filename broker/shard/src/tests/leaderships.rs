@@ -158,6 +158,32 @@ fn follower_without_credit_is_accepted_but_gets_no_frames() {
     assert!(sent.iter().any(frames), "{sent:?}");
 }
 
+#[test]
+fn frames_are_announced_with_their_lowest_timestamp_unless_the_follower_cannot_decode_it() {
+    for is_old in [false, true] {
+        let mut rig = Rig::leader_of_three();
+        rig.produce_and_run(&Stream::new(Acks::All), "first");
+        let link = Arc::new(Downlink::new(OTHER));
+        let mut feed = Feed::new(Arc::clone(&link));
+        if is_old {
+            feed.omit_lowest_timestamps();
+        }
+        let wanted = Follow { credit: 10_000, last_epoch: None, ..follow_request(2, 1, Offset::ZERO) };
+        let events = Requests::new(link).take(FollowerMessage::Follow(wanted), 1, |_| 0);
+        events.expect("it follows one partition").into_iter().for_each(|(_, event)| rig.apply(event));
+        rig.run_all();
+
+        feed.take(|_| Some(rig.handle()));
+        let announced = std::iter::from_fn(|| feed.next()).find_map(|next| match next {
+            Next::Send { message: LeaderMessage::Frames { lowest_timestamp, .. }, .. } => {
+                Some(lowest_timestamp)
+            }
+            _ => None,
+        });
+        assert_eq!(announced, Some(if is_old { None } else { rig.handle().reader().max_timestamp() }));
+    }
+}
+
 /// The logs have not been compared for the next epoch.
 #[test]
 fn follow_request_ends_with_its_leader_epoch() {

@@ -309,13 +309,15 @@ impl JobContext {
             false => {
                 let size_limit = segment.size_limit();
                 let extent = Extent::of(&sealed);
-                Arc::new(Segment::for_existing_file(
+                let kept = Segment::for_existing_file(
                     segment.name(),
                     size_limit,
                     work.index_interval,
                     extent,
                     Some(index),
-                ))
+                );
+                kept.inherit_spans(std::slice::from_ref(segment));
+                Arc::new(kept)
             }
         };
         Ok(Some(LastKeptSegment { count, segment, sealed, point }))

@@ -560,6 +560,7 @@ impl Log {
             let limit = size_limit.max(extent.position);
             let segment = Segment::for_existing_file(entry.name, limit, interval, extent, None);
             segment.set_first_append_time(*first_append_time);
+            segment.inherit_spans(&self.shared.segments()[first..first + count]);
             if written.split.is_some() {
                 segment.inherit_age_as_part(&self.shared.segments()[first]);
             } else if written.is_merge {

@@ -20,6 +20,7 @@ mod replica;
 mod salvaging;
 mod schedule;
 mod splitting;
+mod timestamps;
 mod transactions;
 
 use std::io::{self, IoSlice};
@@ -52,7 +53,6 @@ use crate::recovery::{
 use crate::segment::Segment;
 use crate::shared::SharedLog;
 use crate::suspicion::Suspicion;
-use crate::timestamps;
 
 use compacting::CompactionState;
 use journaling::Journaling;
@@ -283,8 +283,6 @@ impl Log {
         let durable = if failure.is_some() { durable } else { tail };
         let high_watermark = shared.high_watermark();
         shared.publish_epochs(&epochs);
-        timestamps::load(&shared);
-        let stored_timestamps = timestamps::encode(&shared);
         let mut log = Log {
             shared,
             options,
@@ -310,8 +308,9 @@ impl Log {
             aside,
             producers: None,
             producer_snapshot_offset: tail.next_offset,
-            stored_timestamps,
+            stored_timestamps: Vec::new(),
         };
+        log.load_timestamps();
         log.load_removals();
         log.renew_key_index();
         log.store_rebuilt_transactions();

@@ -75,7 +75,7 @@ impl Log {
         if is_transactional {
             self.track_transactions(&headers, batches.clone());
         }
-        self.publish_appended(&headers, batches.map(|batch| (batch, None)));
+        self.publish_appended(&headers, batches.zip(frames.iter().map(CheckedFrame::lowest_timestamp)));
         self.is_chain_known = true;
         Ok(headers)
     }

@@ -29,6 +29,7 @@ pub use ahead::ReadAhead;
 pub use frames::Frames;
 pub use scrub::{Scrub, ScrubStepResult};
 use source::SegmentView;
+pub use time_range::{TimesEnd, each_timestamp};
 
 type Result<T, E = ReadError> = std::result::Result<T, E>;
 

@@ -15,38 +15,60 @@ use crate::error::ReadError;
 use crate::frames::{FrameCursor, WalkError};
 use crate::segment::Segment;
 use crate::shared::highest_plausible_timestamp;
-use crate::timestamps::Spans;
+use crate::timestamps::{self, Spans};
 
 const READ_CHUNK_BYTES: u64 = 256 * 1024;
 /// A lookup starts no further read after so many bytes, because other lookups wait for it.
 const LOOKUP_BYTES_MAX: u64 = 64 << 20;
 
+/// The result of a search for the last record of a time range.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum TimesEnd {
+    /// The offset after that record.
+    At(Offset),
+    /// No such record has this offset or a later one. The search was long, and another one must cover the earlier offsets.
+    Before(Offset),
+    /// The log has no such record.
+    Absent,
+}
+
 impl LogReader {
-    /// Returns the offset after the last record among `offsets` whose timestamp is in `times`; `None` if there is none. Aborted records
-    /// count. Blocks on the disk, and reads the records whose lowest timestamp is not known yet. If that is too much work, it returns
-    /// a later offset, and the next lookup gets further.
+    /// Searches for the last record among `offsets` whose timestamp is in `times`. Aborted records count. Blocks on the disk, and reads
+    /// the records whose lowest timestamp is not known yet.
     ///
     /// # Errors
     /// If data that may hold such a record is damaged or unreadable.
-    pub fn end_of_times(&self, times: TimeRange, offsets: Range<Offset>) -> Result<Option<Offset>> {
+    pub fn end_of_times(&self, times: TimeRange, offsets: Range<Offset>) -> Result<TimesEnd> {
         let segments = self.shared.segments();
         let mut budget = LOOKUP_BYTES_MAX;
         for segment in segments.iter().rev().take_while(|segment| segment.end() > offsets.start) {
             if segment.base_offset() >= offsets.end || Some(segment.timestamp_bound()) < times.from {
                 continue;
             }
-            let found = self.end_of_times_in(segment, times, &offsets, &mut budget);
+            let found = self.end_of_times_in(segment, times, offsets.clone(), &mut budget);
             if self.was_replaced(segment, &found) {
                 return self.end_of_times(times, offsets);
             }
             match found {
                 // Retention has deleted this segment meanwhile, and so all earlier ones.
                 Err(ReadError::OutOfRange { .. }) => break,
-                Ok(None) => {}
+                Ok(TimesEnd::Absent) => {}
                 found => return found,
             }
         }
-        Ok(None)
+        Ok(TimesEnd::Absent)
+    }
+
+    /// Returns a lower bound on the timestamps of the records among `offsets`, if one is known. It does not block.
+    pub fn lowest_timestamp(&self, offsets: Range<Offset>) -> Option<Timestamp> {
+        let segments = self.shared.segments();
+        if offsets.start < segments.first()?.base_offset() {
+            return None;
+        }
+        let later = &segments[segments.partition_point(|segment| segment.end() <= offsets.start)..];
+        let overlapping = later.iter().take_while(|segment| segment.base_offset() < offsets.end);
+        let lowest = overlapping.map(|segment| segment.spans().lowest(&offsets)).min()?;
+        (lowest != timestamps::UNKNOWN).then_some(lowest)
     }
 
     /// Returns whether a record before the log start had this timestamp or a later one. `None` if that is unknown, because a
@@ -100,24 +122,24 @@ impl LogReader {
         &self,
         segment: &Arc<Segment>,
         times: TimeRange,
-        offsets: &Range<Offset>,
+        mut offsets: Range<Offset>,
         budget: &mut u64,
-    ) -> Result<Option<Offset>> {
+    ) -> Result<TimesEnd> {
         let until = times.until.unwrap_or(Timestamp(i64::MAX));
-        let mut position = u64::MAX;
         loop {
-            let Some(span) = segment.spans().last_with_earlier(until, position) else { return Ok(None) };
-            position = span.start;
-            *budget = budget.saturating_sub(span.end - span.start);
-
-            let view = SegmentView::new(&self.shared, segment, Residency::Any)?;
-            let read = view.read_span(span, times, offsets)?;
-            segment.spans().refine(read.spans);
-            if read.end.is_some() || read.first_offset <= offsets.start {
-                return Ok(read.end);
+            let Some(span) = segment.spans().last_with_earlier(until, offsets.clone()) else {
+                return Ok(TimesEnd::Absent);
+            };
+            let read = SegmentView::new(&self.shared, segment, Residency::Any)?.read_span(&span, times)?;
+            segment.spans().overlay(&read.spans);
+            if let Some(end) = read.end {
+                return Ok(TimesEnd::At(end));
             }
+
+            offsets.end = span.start;
+            *budget = budget.saturating_sub(read.bytes);
             if *budget == 0 {
-                return Ok(Some(read.first_offset.min(offsets.end)));
+                return Ok(TimesEnd::Before(span.start));
             }
         }
     }
@@ -125,43 +147,48 @@ impl LogReader {
 
 struct ReadSpan {
     spans: Spans,
-    first_offset: Offset,
+    bytes: u64,
     /// The offset after the last wanted record.
     end: Option<Offset>,
 }
 
 impl SegmentView<'_> {
-    fn read_span(&self, span: Range<u64>, times: TimeRange, offsets: &Range<Offset>) -> Result<ReadSpan> {
-        let mut read =
-            ReadSpan { spans: Spans::starting_at(span.start), first_offset: Offset::MAX, end: None };
-        let mut walk = FrameCursor::new(self, span.start..span.end.min(self.end), READ_CHUNK_BYTES);
-        let mut next = self.segment.base_offset();
-        loop {
+    fn read_span(&self, span: &Range<Offset>, times: TimeRange) -> Result<ReadSpan> {
+        let mut read = ReadSpan { spans: Spans::starting_at(span.start), bytes: 0, end: None };
+        // In the rare case that the index was released since it was loaded, search from the start.
+        let start = self.segment.find_offset(span.start).unwrap_or(0);
+        let mut walk = FrameCursor::new(self, start..self.end, READ_CHUNK_BYTES);
+        let mut next = span.start;
+        while next < span.end {
             let (_, frame, bytes) = match walk.next_frame(self.shared.seed) {
                 Ok(Some(found)) => found,
-                Ok(None) => return Ok(read),
+                Ok(None) => break,
                 Err(WalkError::Read(error)) => return Err(error),
                 Err(WalkError::Frame { position, error }) => {
                     return Err(self.corruption_error(next, position, error));
                 }
             };
+            read.bytes += frame.frame_len() as u64;
+            if frame.next_offset() <= span.start {
+                continue;
+            }
             next = frame.next_offset();
-            read.first_offset = read.first_offset.min(frame.base_offset);
 
             let mut lowest = Timestamp(i64::MAX);
             each_timestamp(&bytes.slice(frame::HEADER_LEN..), |offset, timestamp| {
                 lowest = lowest.min(timestamp);
-                if offsets.contains(&offset) && times.contains(timestamp) {
+                if span.contains(&offset) && times.contains(timestamp) {
                     read.end = Some(Offset(offset.0 + 1));
                 }
             });
-            read.spans.push(frame.frame_len() as u64, Some(lowest));
+            read.spans.push(next, frame.frame_len() as u64, lowest);
         }
+        Ok(read)
     }
 }
 
 /// Passes the offset and timestamp of each record of a checked batch to `each`. Markers have no records.
-fn each_timestamp(batch: &Bytes, mut each: impl FnMut(Offset, Timestamp)) {
+pub fn each_timestamp(batch: &Bytes, mut each: impl FnMut(Offset, Timestamp)) {
     let header = BatchHeader::parse(batch).expect("the frame's check parsed it");
     if header.is_control {
         return;

@@ -245,6 +245,10 @@ impl JobContext {
         let segment = Segment::for_existing_file(name, size_limit, old.index_interval(), extent, None);
         let replaced = Vec::from_iter(replacement.replaced().map(|it| Arc::clone(&it.segment)));
         segment.inherit_age(&replaced);
+        // Substitutes from another replica may have records that this log had compacted away.
+        if !replacement.is_changed {
+            segment.inherit_spans(&replaced);
+        }
         segment.set_last_append_time(replaced[replaced.len() - 1].last_append_time());
         target.shared.swap_segments(place..place + replaced.len(), vec![Arc::new(segment)]);
         for old in replaced.iter().filter(|old| old.name() != name) {

@@ -23,6 +23,7 @@ mod repair;
 mod replica;
 mod retention;
 mod salvage;
+mod time_ranges;
 mod transactions;
 mod unchecked_batches;
 mod unreserved;

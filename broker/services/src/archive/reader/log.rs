@@ -13,13 +13,16 @@ use quire_base::budget::{Account, Reservation};
 use quire_protocol::archive::ArchiveHead;
 use quire_protocol::frame::FrameSeed;
 use quire_protocol::transaction::AbortedTransaction;
-use quire_protocol::{Offset, Timestamp};
+use quire_protocol::{Offset, TimeRange, Timestamp};
 use quire_shard::PartitionHandle;
 use quire_shard::error::{RequestError, Result};
 use tokio::sync::OnceCell;
 
 use super::cache::{Download, Key};
 use super::{ArchiveReader, LISTED_BYTES, cached_manifest};
+
+/// A search for the end of a time range downloads so many pages at the same time.
+const PAGES_AT_ONCE: usize = 8;
 
 /// The offsets of a partition that are only in the archive, for one client.
 #[derive(Clone)]
@@ -30,6 +33,15 @@ pub struct ArchivedLog {
     pub head: Arc<ArchiveHead>,
     /// The local log start.
     pub end: Offset,
+}
+
+/// The last part of an archive that may have records of a time range.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Candidate {
+    /// The block before this offset.
+    Block { end: Offset },
+    /// The object before this offset, which has no lower bound on its timestamps.
+    Unbounded { end: Offset },
 }
 
 /// An entry of a manifest, with the transactions in it that a restore aborted.
@@ -108,6 +120,56 @@ impl ArchivedLog {
                 return Ok(Some((held.download.wait().await?, held)));
             }
             from = object.entry.offsets.end;
+        }
+        Ok(None)
+    }
+
+    /// Searches for the last block that may have a record among `offsets` whose timestamp is in `times`. It downloads no block.
+    pub async fn last_candidate(
+        &self,
+        times: TimeRange,
+        offsets: Range<Offset>,
+    ) -> Result<Option<Candidate>> {
+        let manifest = self.manifest().await?;
+        if let Some(found) = self.last_candidate_in(&manifest.objects, &manifest, times, &offsets).await? {
+            return Ok(Some(found));
+        }
+
+        // A page's entry has no lowest timestamp.
+        let is_match = self.matcher(offsets.start, times.from);
+        let pages = manifest.pages.iter().rev().filter(|page| page.offsets.start < offsets.end);
+        let pages = Vec::from_iter(pages.filter(|page| is_match(&page.offsets, page.max_timestamp)).cloned());
+        for pages in pages.chunks(PAGES_AT_ONCE) {
+            let downloads = Vec::from_iter(pages.iter().map(|page| self.page(page.clone())));
+            for download in downloads {
+                let page = download.wait().await?;
+                if let Some(found) = self.last_candidate_in(&page.objects, &manifest, times, &offsets).await?
+                {
+                    return Ok(Some(found));
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    async fn last_candidate_in(
+        &self,
+        entries: &[ObjectEntry],
+        manifest: &Manifest,
+        times: TimeRange,
+        offsets: &Range<Offset>,
+    ) -> Result<Option<Candidate>> {
+        for entry in entries.iter().rev() {
+            if !entry.may_have(times, offsets) {
+                continue;
+            }
+            let Some(bounds) = entry.time_bounds() else {
+                return Ok(Some(Candidate::Unbounded { end: entry.offsets.end }));
+            };
+            let footer = self.footer(&ListedObject::new(entry, manifest)).wait().await?;
+            if let Some(end) = footer.end_of_times(bounds, times, offsets) {
+                return Ok(Some(Candidate::Block { end }));
+            }
         }
         Ok(None)
     }

@@ -34,7 +34,7 @@ use tokio::time::{Instant, timeout};
 
 use self::cache::{Cache, Download, Key, RETRY_DELAY};
 pub use self::cursor::ArchiveCursor;
-pub use self::log::ArchivedLog;
+pub use self::log::{ArchivedLog, Candidate};
 use self::pacer::Pacer;
 
 /// Concurrent downloads, broker-wide.

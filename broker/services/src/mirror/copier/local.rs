@@ -4,7 +4,7 @@ use quire_base::tasks::blocking;
 use quire_engine::controller::Request;
 use quire_engine::mirror::{CopyWrite, WriteContent};
 use quire_host::metadata_log::Metadata;
-use quire_protocol::batch::BatchHeader;
+use quire_protocol::batch::{self, BatchHeader, Compression};
 use quire_protocol::{LeaderEpoch, Offset, frame};
 use quire_shard::error::RequestError;
 use quire_shard::{CopyContent, CopyRequest, PartitionHandle, Permit};
@@ -65,7 +65,10 @@ pub(super) async fn write(
 ) -> Result<(), RequestError> {
     let content = match content {
         WriteContent::Batches(batches) => CopyContent::Batches(
-            batches.into_iter().map(|(header, bytes)| NewBatch { header, bytes }).collect(),
+            with_lowest_timestamps(
+                batches.into_iter().map(|(header, bytes)| NewBatch { header, bytes }).collect(),
+            )
+            .await,
         ),
         WriteContent::SkipTo(to) => CopyContent::SkipTo { to },
         WriteContent::Bridge(to) => CopyContent::Bridge { to },
@@ -79,4 +82,18 @@ pub(super) async fn write(
         .wait_for(|it| it.high_watermark >= expected_end || it.is_closed || is_deposed())
         .await;
     Ok(())
+}
+
+/// Finds the lowest timestamps of compressed batches, because the log does not decompress records on the shard's thread.
+async fn with_lowest_timestamps(mut batches: Vec<NewBatch>) -> Vec<NewBatch> {
+    if batches.iter().all(|batch| batch.header.compression == Compression::None) {
+        return batches;
+    }
+    blocking(move || {
+        for NewBatch { header, bytes } in &mut batches {
+            header.min_timestamp = Some(batch::lowest_timestamp(header, bytes));
+        }
+        batches
+    })
+    .await
 }

@@ -568,7 +568,7 @@ impl Log {
         self.maintenance.checkpoint.bytes_synced_since = 0;
         let durable = self.durable.next_offset;
         let producers = self.producers.take_if(|known| known.covers <= durable);
-        let timestamps = timestamps::encode(&self.shared);
+        let timestamps = timestamps::encode(&self.shared, &self.durable);
         let has_new_timestamps = !timestamps.is_empty() && timestamps != self.stored_timestamps;
         if has_new_timestamps {
             self.stored_timestamps.clone_from(&timestamps);

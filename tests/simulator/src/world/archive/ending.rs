@@ -151,7 +151,7 @@ impl World {
             return Err(damage.to_string());
         }
         let has_records =
-            |it: ObjectName| matches!(it.kind, names::ObjectKind::Frames(first) if first >= head.start);
+            |it: ObjectName| matches!(it.kind, names::ObjectKind::Frames(first, _) if first >= head.start);
         let objects = Vec::from_iter(
             history.references(head).iter().filter(|name| ObjectName::parse(name).is_some_and(has_records)),
         );
