@@ -42,6 +42,8 @@ pub(crate) struct AssignedPartitions {
     by_slot: Vec<Option<TopicPartition>>,
     /// Indexes of per-partition buffers that no partition uses at present.
     free: Vec<usize>,
+    /// No partition has a larger share of the memory (bytes).
+    share_max: u64,
     /// Where reading stops, if the member has a range. Partitions without an entry are not read.
     bounds: Option<BTreeMap<TopicPartition, StopBound>>,
     /// The member's group, which skips the exclusive retries of other groups.
@@ -128,6 +130,7 @@ impl AssignedPartitions {
             partitions: BTreeMap::new(),
             by_slot: Vec::new(),
             free: Vec::new(),
+            share_max: 0,
             bounds: None,
             group: String::new(),
         }
@@ -164,8 +167,27 @@ impl AssignedPartitions {
     pub(crate) fn add(&mut self, additions: &[PartitionToRead]) {
         let new: Vec<_> =
             additions.iter().filter(|addition| !self.partitions.contains_key(&addition.id())).collect();
-        let share = self.memory_share(self.partitions.len() + new.len());
-        // All partitions share the memory. Fetchers with more than the new share start again with less.
+
+        // A member gets its partitions topic by topic, and a lower share reopens every stream. So the share leaves room for more
+        // partitions, and falls only when their number has doubled.
+        let count = self.partitions.len() + new.len();
+        let share =
+            self.memory_share(if self.partitions.is_empty() { count } else { count.next_power_of_two() });
+        if self.share_max > self.memory_share(count) {
+            self.lower_shares(share);
+        }
+
+        for addition in new {
+            self.add_one(addition, share);
+            if addition.is_chosen {
+                self.jump(addition.id(), addition.reached.offset);
+            }
+        }
+    }
+
+    /// Restarts the fetchers that have more than `share` of the memory, because a broker keeps the credit of an open stream.
+    fn lower_shares(&mut self, share: u64) {
+        self.share_max = share;
         let larger: Vec<_> = self.partitions.values().filter(|slot| slot.share > share).collect();
         for (index, is_paused) in larger.iter().map(|slot| (slot.index, slot.is_paused)).collect::<Vec<_>>() {
             let id = self.partition_at(index);
@@ -183,12 +205,6 @@ impl AssignedPartitions {
             let fetcher = self.new_fetcher(&topic, id.partition, index, share);
             let fetcher = self.consumer._fetchers.spawn(fetcher.run());
             self.partitions.get_mut(&id).expect("just seen").fetcher = fetcher;
-        }
-        for addition in new {
-            self.add_one(addition, share);
-            if addition.is_chosen {
-                self.jump(addition.id(), addition.reached.offset);
-            }
         }
     }
 
@@ -228,6 +244,7 @@ impl AssignedPartitions {
             chosen: None,
         };
         self.partitions.insert(id, slot);
+        self.share_max = self.share_max.max(share);
         self.by_slot.resize(self.by_slot.len().max(index + 1), None);
         self.by_slot[index] = Some(id);
     }
@@ -599,6 +616,23 @@ mod tests {
         assert_matches!(assigned.poll(), Poll::Ready(Err(_)));
         assert!(!assigned.is_read(0) && assigned.is_read(1));
         assert!(assigned.seek(test_partition(0), Offset(3)) && assigned.is_read(0));
+    }
+
+    #[tokio::test]
+    async fn partitions_that_arrive_one_by_one_reopen_few_streams_and_stay_within_the_memory() {
+        const PARTITIONS: u32 = 1000;
+        let mut assigned = with_partitions(0);
+        for partition in 0..PARTITIONS {
+            add_partitions(&mut assigned, partition..partition + 1);
+            let shares: u64 = assigned.partitions.values().map(|slot| slot.share).sum();
+            assert!(
+                (MEMORY_BYTES / 2..=MEMORY_BYTES).contains(&(shares as usize)),
+                "{shares} for {partition}"
+            );
+        }
+
+        let restarts: u64 = assigned.consumer.cursors.iter().map(Cursor::generation).sum();
+        assert!(restarts <= 2 * u64::from(PARTITIONS), "{restarts}");
     }
 
     /// An undeletion before the next heartbeat leaves the partition assigned.

@@ -276,20 +276,28 @@ impl Session {
         self.owned.values().any(|ownership| *ownership == PartitionOwnership::Releasing)
     }
 
-    /// Releases and takes partitions according to the assignment.
-    fn reconcile(&mut self, incarnation: Incarnation, actions: &mut Vec<Action>) {
-        let mut revoked = BTreeSet::new();
-        for (id, ownership) in &mut self.owned {
-            if *ownership == PartitionOwnership::Reading && !self.assigned.contains_key(id) {
-                *ownership = PartitionOwnership::Releasing;
-                revoked.insert(*id);
+    /// Releases and takes those of `ids` whose ownership differs from the assignment. Each topic's lookup ends by itself, so a pass over
+    /// all partitions after each would take quadratic time.
+    fn reconcile(
+        &mut self,
+        ids: BTreeSet<TopicPartition>,
+        incarnation: Incarnation,
+        actions: &mut Vec<Action>,
+    ) {
+        let (mut revoked, mut missing) = (BTreeSet::new(), Partitions::new());
+        for id in ids {
+            match (self.owned.get_mut(&id), self.assigned.get(&id)) {
+                (Some(ownership @ PartitionOwnership::Reading), None) => {
+                    *ownership = PartitionOwnership::Releasing;
+                    revoked.insert(id);
+                }
+                (None, Some(topic)) => _ = missing.insert(id, Arc::clone(topic)),
+                _ => {}
             }
         }
         if !revoked.is_empty() {
             actions.push(Action::Release(incarnation, revoked));
         }
-        let mut missing = self.assigned.clone();
-        missing.retain(|id, _| !self.owned.contains_key(id));
         if !missing.is_empty() {
             self.owned.extend(missing.keys().map(|id| (*id, PartitionOwnership::Taking)));
             actions.push(Action::Take(incarnation, missing));
@@ -402,13 +410,17 @@ impl Membership {
                 session.has_changed = true;
             }
             (Input::Taken(incarnation, partitions), Some(session)) if incarnation == self.incarnation => {
-                session.owned.extend(partitions.into_iter().map(|id| (id, PartitionOwnership::Reading)));
-                session.reconcile(incarnation, &mut actions);
+                session.owned.extend(partitions.iter().map(|id| (*id, PartitionOwnership::Reading)));
+                session.reconcile(partitions, incarnation, &mut actions);
             }
             (Input::NotTaken(incarnation, partitions), Some(session)) if incarnation == self.incarnation => {
-                session.owned.retain(|id, it| *it != PartitionOwnership::Taking || !partitions.contains(id));
+                for id in &partitions {
+                    if session.owned.get(id) == Some(&PartitionOwnership::Taking) {
+                        session.owned.remove(id);
+                    }
+                }
                 session.has_changed = true;
-                session.reconcile(incarnation, &mut actions);
+                session.reconcile(partitions, incarnation, &mut actions);
             }
             (Input::Pong(sent_at), Some(session)) => {
                 session.confirm_connection(sent_at, self.settings.grace())
@@ -529,7 +541,8 @@ impl Membership {
                     return actions.push(Action::Fail(error));
                 }
             }
-            session.reconcile(self.incarnation, actions);
+            let ids = session.owned.keys().chain(session.assigned.keys()).copied().collect_set();
+            session.reconcile(ids, self.incarnation, actions);
         }
         session.release_by = response.revoke_within_ms.map(|ms| sent_at + millis(ms));
         self.state = State::Member(session);

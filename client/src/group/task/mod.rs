@@ -187,6 +187,7 @@ impl Task {
                 () = sleep_until_some(deadline) => {
                     self.leave_if_idle().await;
                     self.handle(Input::TimePassed);
+                    self.publish_assignment();
                 }
                 never = await_if_some(&mut self.joining) => match never {},
             }
@@ -222,6 +223,7 @@ impl Task {
             self.last_error.set(error);
         }
         self.handle(input);
+        self.publish_assignment();
     }
 
     fn handle(&mut self, input: Input) {
@@ -258,10 +260,14 @@ impl Task {
         }
     }
 
-    fn publish_counters(&self) {
+    /// Passes over the whole backlog, so it does not run after each topic's lookup.
+    fn publish_assignment(&self) {
         if !self.membership.is_joining() {
             self.consumer.monitor.publish_assignment(Instant::now(), |id| self.membership.owns(id));
         }
+    }
+
+    fn publish_counters(&self) {
         self.consumer
             .monitor
             .publish_group_counters(self.membership.rebalances(), self.commits.failed_commits());
@@ -401,6 +407,7 @@ impl Task {
         let started = Instant::now();
         let committed = self.commit_before_leaving(started + LEAVE_TIMEOUT / 2, offsets).await;
         let left = self.send_leave(started + LEAVE_TIMEOUT).await;
+        self.publish_assignment();
         self.publish_counters();
         if let Some(reply) = reply {
             let _ = reply.send(left.and(committed));
