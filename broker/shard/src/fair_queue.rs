@@ -41,6 +41,31 @@ impl<K: Copy + Eq + Hash, T> FairQueue<K, T> {
         }
         item
     }
+
+    pub(crate) fn items(&self) -> impl Iterator<Item = &T> {
+        self.turns.iter().filter_map(|key| self.items.get(key)).flatten()
+    }
+
+    /// Removes up to `count` items that are wanted, starting with those of the next key.
+    pub(crate) fn take_wanted(&mut self, count: usize, is_wanted: impl Fn(&T) -> bool) -> Vec<T> {
+        let mut taken = Vec::with_capacity(count);
+        self.turns.retain(|key| {
+            let Some(items) = self.items.get_mut(key) else { return false };
+            let mut at = 0;
+            while taken.len() < count && at < items.len() {
+                match is_wanted(&items[at]) {
+                    true => taken.extend(items.remove(at)),
+                    false => at += 1,
+                }
+            }
+            let has_items = !items.is_empty();
+            if !has_items {
+                self.items.remove(key);
+            }
+            has_items
+        });
+        taken
+    }
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ use quire_protocol::ids::{LeaderEpoch, Offset, Timestamp};
 
 use crate::disk::Disk;
 use crate::manifest::SEGMENT_LEN_MAX;
-use crate::small_file::{self, Format, LoadError};
+use crate::small_file::{self, Format, LoadError, SmallFile};
 
 pub const FILE_NAME: &str = "checkpoint";
 pub const CLEAN_MARKER_NAME: &str = "clean";
@@ -57,7 +57,11 @@ impl Checkpoint {
 
     /// Durably replaces the partition's checkpoint. The point must be covered by a successful sync.
     pub fn store(&self, disk: &dyn Disk, dir: &Path) -> io::Result<()> {
-        small_file::replace(disk, dir, FILE_NAME, FORMAT, &self.encode())
+        self.to_file().store(disk, dir)
+    }
+
+    pub(crate) fn to_file(self) -> SmallFile {
+        SmallFile::new(FILE_NAME, FORMAT, &self.encode())
     }
 
     /// Loads and validates the partition's checkpoint.
@@ -66,9 +70,9 @@ impl Checkpoint {
         Checkpoint::decode(&body).map_err(LoadError::Damaged)
     }
 
-    /// Marks the log as cleanly closed at this point. This must be the last write to the log.
-    pub fn write_clean_marker(&self, disk: &dyn Disk, dir: &Path) -> io::Result<()> {
-        small_file::replace(disk, dir, CLEAN_MARKER_NAME, CLEAN_MARKER_FORMAT, &self.encode())
+    /// Returns the file that marks the log as cleanly closed at this point. It must be the last write to the log.
+    pub(crate) fn to_clean_marker(self) -> SmallFile {
+        SmallFile::new(CLEAN_MARKER_NAME, CLEAN_MARKER_FORMAT, &self.encode())
     }
 
     /// Reads the clean marker without removing it. A damaged marker counts as missing.
@@ -177,7 +181,7 @@ mod tests {
         fn checkpoint_round_trips_through_its_file(checkpoint in any_checkpoint()) {
             let disk = SimDisk::new(0);
             checkpoint.store(&disk, sim_disk_root()).expect("room");
-            checkpoint.write_clean_marker(&disk, sim_disk_root()).expect("room");
+            checkpoint.to_clean_marker().store(&disk, sim_disk_root()).expect("room");
             disk.crash(&CrashOptions::default());
             prop_assert_eq!(Checkpoint::load(&disk, sim_disk_root()).expect("intact"), checkpoint);
             prop_assert_eq!(Checkpoint::take_clean_marker(&disk, sim_disk_root()).expect("readable"), Some(checkpoint));
@@ -210,7 +214,7 @@ mod tests {
     fn a_clean_marker_is_taken_once_and_a_crash_does_not_bring_it_back() {
         let checkpoint = Checkpoint::decode(&[0; BODY_LEN]).expect("all zeros is the start of a log");
         let disk = SimDisk::new(0);
-        checkpoint.write_clean_marker(&disk, sim_disk_root()).expect("room");
+        checkpoint.to_clean_marker().store(&disk, sim_disk_root()).expect("room");
         let marker = Checkpoint::read_clean_marker(&disk, sim_disk_root()).expect("readable");
         assert_eq!(marker, Some(checkpoint));
         let marker = Checkpoint::take_clean_marker(&disk, sim_disk_root()).expect("readable");
@@ -223,7 +227,7 @@ mod tests {
     fn damaged_clean_marker_is_ignored_and_removed() {
         let checkpoint = Checkpoint::decode(&[0; BODY_LEN]).expect("all zeros is the start of a log");
         let disk = SimDisk::new(0);
-        checkpoint.write_clean_marker(&disk, sim_disk_root()).expect("room");
+        checkpoint.to_clean_marker().store(&disk, sim_disk_root()).expect("room");
         disk.flip_bit(&sim_disk_root().join(CLEAN_MARKER_NAME), 20, 3);
         assert_eq!(Checkpoint::take_clean_marker(&disk, sim_disk_root()).expect("readable"), None);
         assert_eq!(disk.list(sim_disk_root()).expect("the root"), Vec::<String>::new());

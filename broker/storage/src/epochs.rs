@@ -12,7 +12,7 @@ use quire_protocol::ids::{LeaderEpoch, Offset};
 use quire_protocol::limits;
 
 use crate::disk::Disk;
-use crate::small_file::{self, Format, LoadError};
+use crate::small_file::{self, Format, LoadError, SmallFile};
 
 /// Name of the file in the partition's directory.
 pub const FILE_NAME: &str = "epochs";
@@ -175,7 +175,11 @@ impl EpochCache {
     /// # Errors
     /// As [`small_file::replace`].
     pub fn store(&self, disk: &dyn Disk, dir: &Path) -> io::Result<()> {
-        small_file::replace(disk, dir, FILE_NAME, FORMAT, &self.encode())
+        self.to_file().store(disk, dir)
+    }
+
+    pub(crate) fn to_file(&self) -> SmallFile {
+        SmallFile::new(FILE_NAME, FORMAT, &self.encode())
     }
 
     /// Loads the partition's file.

@@ -89,7 +89,7 @@ fn checkpoint_and_clean_marker_formats_are_stable() {
         is_behind: false,
     };
     let written = disk_written_by(|disk| {
-        checkpoint.store(disk, test_dir()).and_then(|()| checkpoint.write_clean_marker(disk, test_dir()))
+        checkpoint.store(disk, test_dir()).and_then(|()| checkpoint.to_clean_marker().store(disk, test_dir()))
     });
     let names = [("checkpoint", checkpoint::FILE_NAME), ("clean", checkpoint::CLEAN_MARKER_NAME)];
     let disk = load_golden_files(names, &written);
@@ -119,7 +119,7 @@ fn epoch_file_format_is_stable() {
 #[test]
 fn producer_snapshot_format_is_stable() {
     let known = ProducerSnapshot { covers: Offset(1342), bytes: Bytes::from_static(&[1, 0, 0, 0, 0]) };
-    let written = disk_written_by(|disk| known.store(disk, test_dir()));
+    let written = disk_written_by(|disk| known.to_file().store(disk, test_dir()));
     let disk = load_golden_files([("producers", producers::FILE_NAME)], &written);
     assert_reads_back(ProducerSnapshot::load(&disk, test_dir()), &Some(known));
 }

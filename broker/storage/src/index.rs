@@ -16,7 +16,7 @@ use quire_protocol::limits::INDEX_ENTRIES_MAX;
 use crate::disk::Disk;
 use crate::manifest::{SealedBounds, SegmentFile, SegmentName};
 use crate::segment::Segment;
-use crate::small_file::{self, Format, LoadError};
+use crate::small_file::{self, Format, LoadError, SmallFile};
 
 /// The file header identifies the indexed segment: serial, base offset, end offset and length.
 const HEAD_LEN: usize = 28;
@@ -156,9 +156,15 @@ impl SegmentIndex {
         name: SegmentName,
         sealed: &SealedBounds,
     ) -> io::Result<()> {
+        self.to_files(name, sealed).iter().try_for_each(|file| file.store(disk, dir))
+    }
+
+    pub(crate) fn to_files(&self, name: SegmentName, sealed: &SealedBounds) -> [SmallFile; 2] {
         let (offsets, times) = self.encode(name, sealed);
-        small_file::replace(disk, dir, &name.file(SegmentFile::OffsetIndex), OFFSET_FORMAT, &offsets)?;
-        small_file::replace(disk, dir, &name.file(SegmentFile::TimeIndex), TIME_FORMAT, &times)
+        [
+            SmallFile::new(&name.file(SegmentFile::OffsetIndex), OFFSET_FORMAT, &offsets),
+            SmallFile::new(&name.file(SegmentFile::TimeIndex), TIME_FORMAT, &times),
+        ]
     }
 
     /// The indexes of a sealed segment.

@@ -11,7 +11,7 @@ use quire_protocol::{frame, limits};
 
 use crate::disk::Disk;
 use crate::manifest_copy;
-use crate::small_file::{self, Format, LoadError, ReplaceError};
+use crate::small_file::{self, Format, LoadError, ReplaceError, SmallFile};
 
 pub const FILE_NAME: &str = "manifest";
 const LOG_VERSION: u16 = 1;
@@ -185,6 +185,11 @@ impl Manifest {
     /// Like [`Manifest::try_store`], for callers that treat every error as fatal.
     pub fn store(&self, disk: &dyn Disk, dir: &Path) -> io::Result<()> {
         self.try_store(disk, dir).map_err(|failed| failed.error)
+    }
+
+    /// Returns the file of a log's first manifest. Later ones need [`Manifest::try_store`], which keeps the copy current.
+    pub(crate) fn to_file(&self) -> SmallFile {
+        SmallFile::new(FILE_NAME, FORMAT, &self.encode())
     }
 
     /// Loads and validates the partition's manifest.

@@ -8,9 +8,14 @@ use std::path::Path;
 
 use crate::disk::Disk;
 use crate::manifest::{self, Manifest, SegmentFile, SegmentName};
-use crate::small_file::{self, LoadError, ReplaceError};
+use crate::small_file::{self, LoadError, ReplaceError, SmallFile};
 
 pub(crate) const FILE_NAME: &str = "manifest.copy";
+
+/// Returns the copy of a log's first manifest.
+pub(crate) fn to_file(manifest: &Manifest) -> SmallFile {
+    SmallFile::new(FILE_NAME, manifest::FORMAT, &manifest.encode())
+}
 
 /// Replaces the manifest with this body, and its copy if the log has one.
 pub(crate) fn replace_both(disk: &dyn Disk, dir: &Path, body: &[u8]) -> Result<(), ReplaceError> {

@@ -11,7 +11,7 @@ use quire_protocol::ids::Offset;
 use quire_protocol::limits;
 
 use crate::disk::Disk;
-use crate::small_file::{self, Format, LoadError};
+use crate::small_file::{self, Format, LoadError, SmallFile};
 
 pub(crate) const FILE_NAME: &str = "producers";
 
@@ -29,12 +29,12 @@ pub struct ProducerSnapshot {
 }
 
 impl ProducerSnapshot {
-    /// Durably replaces the file. The snapshot must cover only durable records.
-    pub(crate) fn store(&self, disk: &dyn Disk, dir: &Path) -> io::Result<()> {
+    /// Returns the file to store. The snapshot must cover only durable records.
+    pub(crate) fn to_file(&self) -> SmallFile {
         let mut body = Vec::with_capacity(HEAD_LEN + self.bytes.len());
         body.extend_from_slice(&self.covers.0.to_le_bytes());
         body.extend_from_slice(&self.bytes);
-        small_file::replace(disk, dir, FILE_NAME, FORMAT, &body)
+        SmallFile::new(FILE_NAME, FORMAT, &body)
     }
 
     /// Loads the file. A damaged one counts as missing, because it can be rebuilt.

@@ -11,7 +11,7 @@ use quire_protocol::ids::Offset;
 
 use crate::disk::Disk;
 use crate::manifest::Manifest;
-use crate::small_file::{self, Format, LoadError};
+use crate::small_file::{self, Format, LoadError, SmallFile};
 
 pub const FILE_NAME: &str = "removals";
 
@@ -66,11 +66,15 @@ impl Removals {
     }
 
     pub(crate) fn store(&self, disk: &dyn Disk, dir: &Path) -> io::Result<()> {
+        self.to_file().store(disk, dir)
+    }
+
+    pub(crate) fn to_file(self) -> SmallFile {
         let mut body = [&self.end.0.to_le_bytes()[..], &self.next_serial.to_le_bytes()].concat();
         if self.compacted_to > Offset::ZERO {
             body.extend(self.compacted_to.0.to_le_bytes());
         }
-        small_file::replace(disk, dir, FILE_NAME, FORMAT, &body)
+        SmallFile::new(FILE_NAME, FORMAT, &body)
     }
 
     pub(crate) fn load(disk: &dyn Disk, dir: &Path) -> Result<Removals, LoadError> {

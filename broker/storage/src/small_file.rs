@@ -4,14 +4,15 @@
 //! 0       4         6      8        12            12 + length
 //! | magic | version | 0  0 | length | body …      | CRC-32 of all before |
 //! ```
-//! All integers are little-endian. [`replace`] is the only way such a file is written: a temporary file beside it,
+//! All integers are little-endian. Such a file is always written as [`replace`] does it: a temporary file beside it,
 //! sync, rename, sync the directory; a reader sees the old file or the new one. A temporary file that a crash
-//! left ([`is_temporary`]) is garbage.
+//! left ([`is_temporary`]) is garbage. `jobs/file_changes.rs` takes the same steps for several files at once.
 
 use std::io::{self, IoSlice};
 use std::path::Path;
+use std::sync::Arc;
 
-use crate::disk::{Disk, OpenMode, create_fresh};
+use crate::disk::{Disk, DiskFile, OpenMode, create_fresh};
 
 const HEADER_LEN: usize = 12;
 const CRC_LEN: usize = 4;
@@ -62,6 +63,51 @@ pub struct ReplaceError {
     pub is_unchanged: bool,
 }
 
+/// The name and the sealed contents of a file that is about to be written.
+#[derive(Debug)]
+pub(crate) struct SmallFile {
+    name: String,
+    bytes: Vec<u8>,
+}
+
+impl SmallFile {
+    pub(crate) fn new(name: &str, format: Format, body: &[u8]) -> SmallFile {
+        SmallFile { name: name.to_owned(), bytes: seal(format, body) }
+    }
+
+    /// Replaces the file in `dir`, atomically and durably.
+    pub(crate) fn store(&self, disk: &dyn Disk, dir: &Path) -> io::Result<()> {
+        self.try_store(disk, dir).map_err(|failed| failed.error)
+    }
+
+    fn try_store(&self, disk: &dyn Disk, dir: &Path) -> Result<(), ReplaceError> {
+        let synced = self.write_temporary(disk, dir).and_then(|file| file.sync_data());
+        if let Err(error) = synced.and_then(|()| self.install(disk, dir)) {
+            self.discard(disk, dir);
+            return Err(ReplaceError { error, is_unchanged: true });
+        }
+        disk.sync_dir(dir).map_err(|error| ReplaceError { error, is_unchanged: false })
+    }
+
+    /// Writes a new temporary file, without a sync.
+    pub(crate) fn write_temporary(&self, disk: &dyn Disk, dir: &Path) -> io::Result<Arc<dyn DiskFile>> {
+        let file = create_fresh(disk, &dir.join(temporary_name(&self.name)))?;
+        file.write_at(0, &[IoSlice::new(&self.bytes)])?;
+        Ok(file)
+    }
+
+    /// Gives the temporary file its final name. Its contents must be durable.
+    pub(crate) fn install(&self, disk: &dyn Disk, dir: &Path) -> io::Result<()> {
+        disk.rename(&dir.join(temporary_name(&self.name)), &dir.join(&self.name))
+    }
+
+    /// Removes the temporary file after a failure.
+    pub(crate) fn discard(&self, disk: &dyn Disk, dir: &Path) {
+        // The file may not exist, and the first error is the one to report.
+        let _ = disk.remove(&dir.join(temporary_name(&self.name)));
+    }
+}
+
 /// Replaces the file `name` in `dir`, atomically and durably.
 ///
 /// # Errors
@@ -87,15 +133,7 @@ pub fn try_replace(
     format: Format,
     body: &[u8],
 ) -> Result<(), ReplaceError> {
-    let temporary = dir.join(temporary_name(name));
-    let written = write_new(disk, &temporary, &seal(format, body))
-        .and_then(|()| disk.rename(&temporary, &dir.join(name)));
-    if let Err(error) = written {
-        // The file may not exist, and the first error is the one to report.
-        let _ = disk.remove(&temporary);
-        return Err(ReplaceError { error, is_unchanged: true });
-    }
-    disk.sync_dir(dir).map_err(|error| ReplaceError { error, is_unchanged: false })
+    SmallFile::new(name, format, body).try_store(disk, dir)
 }
 
 /// Loads the body of the file `name` in `dir`.
@@ -180,12 +218,6 @@ pub fn open(format: Format, bytes: &[u8]) -> Result<&[u8], LoadError> {
         return Err(Damaged("impossible header"));
     }
     Ok(body)
-}
-
-fn write_new(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let file = create_fresh(disk, path)?;
-    file.write_at(0, &[IoSlice::new(bytes)])?;
-    file.sync_data()
 }
 
 #[cfg(test)]

@@ -6,7 +6,6 @@
 //! The file `timestamps` keeps the lowest timestamp of each large sealed segment, and the highest one that retention has deleted. It is
 //! only a cache. See `FORMAT.md`.
 
-use std::io;
 use std::ops::Range;
 use std::path::Path;
 
@@ -16,7 +15,7 @@ use quire_protocol::ids::{Offset, Timestamp};
 
 use crate::disk::Disk;
 use crate::shared::SharedLog;
-use crate::small_file::{self, Format};
+use crate::small_file::{self, Format, SmallFile};
 
 pub(crate) const FILE_NAME: &str = "timestamps";
 /// A lookup reads at least one span, and each span takes 24 bytes of memory.
@@ -129,8 +128,8 @@ pub(crate) fn encode(log: &SharedLog) -> Vec<u8> {
     if deleted.is_none() && body.len() == HEAD_LEN { Vec::new() } else { body }
 }
 
-pub(crate) fn store(disk: &dyn Disk, dir: &Path, body: &[u8]) -> io::Result<()> {
-    small_file::replace(disk, dir, FILE_NAME, FORMAT, body)
+pub(crate) fn to_file(body: &[u8]) -> SmallFile {
+    SmallFile::new(FILE_NAME, FORMAT, body)
 }
 
 /// Returns the highest timestamp in the deleted segments of a log whose first segment starts at `base_offset`, if its files have it.

@@ -2,6 +2,8 @@
 //!
 //! All shards share it: the device combines the flushes of concurrent syncs. Logs are opened and closed on
 //! other threads, so no acknowledgement waits behind a recovery. Results return as events.
+//!
+//! The first writes to many partitions, and the closes of many logs, run in groups that share their syncs.
 
 use std::io;
 use std::sync::Arc;
@@ -33,6 +35,14 @@ struct SubmittedTask {
     task: Task,
     back: DirectSender,
     span: Span,
+    can_join_group: bool,
+}
+
+/// Runs the tasks of one of the pool's threads.
+struct Worker {
+    metrics: Arc<ShardMetrics>,
+    /// Watches the thread, which has this number, for a hung disk.
+    health: Option<(Arc<DiskHealth>, usize)>,
 }
 
 /// Submits blocking disk work to the pool of I/O threads.
@@ -63,7 +73,7 @@ impl FlusherQueue {
 
     /// Submits a task, which runs in the current span. Its result is sent to `back`.
     pub(crate) fn submit(&self, partition: TopicPartition, task: Task, back: &DirectSender) {
-        let submitted = SubmittedTask { partition, task, back: back.clone(), span: Span::current() };
+        let submitted = SubmittedTask::new(partition, task, back, Span::current());
         let queue = match &submitted.task {
             Task::Job(job) if job.kind() == JobKind::Compact => &self.compactions,
             Task::Job(job) if job.kind() == JobKind::IndexKeys => &self.index_updates,
@@ -80,6 +90,25 @@ impl FlusherQueue {
             | Task::Close(_) => &self.openings,
         };
         queue.send(partition.topic, submitted);
+    }
+
+    /// Like [`FlusherQueue::submit`], for all tasks of a round that [can share a barrier](Task::can_share_barrier).
+    pub(crate) fn submit_together(&self, tasks: Vec<(TopicPartition, Task, Span)>, back: &DirectSender) {
+        if tasks.is_empty() {
+            return;
+        }
+        let (closes, jobs): (Vec<_>, Vec<_>) = tasks
+            .into_iter()
+            .map(|(partition, task, span)| (partition.topic, SubmittedTask::new(partition, task, back, span)))
+            .partition(|(_, submitted)| matches!(submitted.task, Task::Close(_)));
+        self.jobs.send_all(jobs);
+        self.openings.send_all(closes);
+    }
+}
+
+impl SubmittedTask {
+    fn new(partition: TopicPartition, task: Task, back: &DirectSender, span: Span) -> SubmittedTask {
+        SubmittedTask { partition, can_join_group: task.can_share_barrier(), task, back: back.clone(), span }
     }
 }
 
@@ -100,11 +129,10 @@ impl Flushers {
         health: &Arc<DiskHealth>,
     ) -> io::Result<(FlusherQueue, Flushers)> {
         let mut started = Vec::with_capacity(flushers + openers + INDEXERS_MAX + KEY_FINDERS_MAX + 4);
-        let jobs = start_threads("flusher", flushers, &mut started, |number| {
-            let metrics = metrics.clone();
-            let health = health.clone();
-            let thread = health.flusher_thread_index(number);
-            move |partition, task: Task| perform_timed(&health, thread, partition, task, &metrics)
+        let unwatched = |_| Worker { metrics: metrics.clone(), health: None };
+        let jobs = start_threads("flusher", flushers, &mut started, |number| Worker {
+            metrics: metrics.clone(),
+            health: Some((health.clone(), health.flusher_thread_index(number))),
         })?;
         let mut journal = None;
         // A broker for tests saves threads, because many run in one process.
@@ -115,21 +143,12 @@ impl Flushers {
             started.push(thread);
         }
         // Not timed by `health`: recovery may take long, and no produce request waits for it.
-        let openings = start_threads("opener", openers, &mut started, |_| {
-            let metrics = metrics.clone();
-            move |_, task: Task| task.perform(&metrics)
-        })?;
-        let index_updates = start_threads("indexer", flushers.min(INDEXERS_MAX), &mut started, |_| {
-            let metrics = metrics.clone();
-            move |_, task: Task| task.perform(&metrics)
-        })?;
+        let openings = start_threads("opener", openers, &mut started, unwatched)?;
+        let index_updates = start_threads("indexer", flushers.min(INDEXERS_MAX), &mut started, unwatched)?;
         let key_lookups = match flushers {
             // A broker for tests saves threads, because many run in one process.
             1 => index_updates.clone(),
-            _ => start_threads("key-finder", flushers.min(KEY_FINDERS_MAX), &mut started, |_| {
-                let metrics = metrics.clone();
-                move |_, task: Task| task.perform(&metrics)
-            })?,
+            _ => start_threads("key-finder", flushers.min(KEY_FINDERS_MAX), &mut started, unwatched)?,
         };
         let (scrubs, submitted) = crossbeam_channel::unbounded::<(ScrubStep, DirectSender)>();
         let scrub = move || {
@@ -170,45 +189,81 @@ impl Flushers {
     }
 }
 
-/// Runs a task as [`DiskHealth::timed_io`] does, and records it if it is a sync.
-fn perform_timed(
-    health: &DiskHealth,
-    thread: usize,
-    partition: TopicPartition,
-    task: Task,
-    metrics: &ShardMetrics,
-) -> TaskDone {
-    let synced_bytes = match &task {
-        Task::Job(job) if job.kind() == JobKind::Sync => Some(job.synced_bytes()),
-        _ => None,
-    };
-    let began = Instant::now();
-    let done = health.timed_io(thread, partition, || task.perform(metrics));
-    if let Some(bytes) = synced_bytes {
-        health.record_sync(bytes, began.elapsed());
+impl Worker {
+    fn run(&self, queue: &TaskReceiver) {
+        while let Some((first, others)) = queue.recv_group(|submitted| submitted.can_join_group) {
+            if others.is_empty() {
+                let SubmittedTask { partition, task, back, span, .. } = first;
+                back.send(Event::Done(partition, span.in_scope(|| self.perform(partition, task))));
+            } else {
+                self.perform_group(first, others, queue);
+            }
+        }
     }
-    done
+
+    /// Runs a task, and records it if it is a sync.
+    fn perform(&self, partition: TopicPartition, task: Task) -> TaskDone {
+        let synced_bytes = match &task {
+            Task::Job(job) if job.kind() == JobKind::Sync => Some(job.synced_bytes()),
+            _ => None,
+        };
+        let began = Instant::now();
+        let done = self.timed_io(partition, || task.perform(&self.metrics));
+        if let (Some(bytes), Some((health, _))) = (synced_bytes, &self.health) {
+            health.record_sync(bytes, began.elapsed());
+        }
+        done
+    }
+
+    /// Runs the tasks with one barrier. If the disk has none, they return to the queue for all threads.
+    fn perform_group(&self, first: SubmittedTask, others: Vec<SubmittedTask>, queue: &TaskReceiver) {
+        let named_partition = first.partition;
+        let (tasks, origins): (Vec<_>, Vec<_>) = std::iter::once(first)
+            .chain(others)
+            .map(|SubmittedTask { partition, task, back, span, .. }| (task, (partition, back, span)))
+            .unzip();
+        match self.timed_io(named_partition, || self.metrics.count_syncs(|| Task::run_with_barrier(tasks))) {
+            Ok(results) => {
+                // A shard wakes after all results, so that the appends share one round, and the followers' rolls one group.
+                for (done, (partition, back, _)) in results.into_iter().zip(&origins) {
+                    drop(back.events.send(Event::Done(*partition, done)));
+                }
+                origins.iter().for_each(|(_, back, _)| back.thread.unpark());
+            }
+            Err(tasks) => {
+                queue.push_all(tasks.into_iter().zip(origins).map(|(task, (partition, back, span))| {
+                    (partition.topic, SubmittedTask { partition, task, back, span, can_join_group: false })
+                }))
+            }
+        }
+    }
+
+    fn timed_io<T>(&self, partition: TopicPartition, work: impl FnOnce() -> T) -> T {
+        match &self.health {
+            Some((health, thread)) => health.timed_io(*thread, partition, work),
+            None => work(),
+        }
+    }
 }
 
-/// Starts `count` threads. `perform` builds each thread's task runner from its number.
-fn start_threads<P: Fn(TopicPartition, Task) -> TaskDone + Send + 'static>(
+/// Starts `count` threads. `worker` builds each thread's worker from its number.
+fn start_threads(
     name: &str,
     count: usize,
     started: &mut Vec<JoinHandle<()>>,
-    perform: impl Fn(usize) -> P,
+    worker: impl Fn(usize) -> Worker,
 ) -> io::Result<TaskSender> {
     let (submit, submitted) = task_queue::channel();
     for number in 0..count {
-        let submitted = Arc::clone(&submitted);
-        let perform = perform(number);
-        started.push(threads::spawn(format!("{name}-{number}"), move || run_flusher(&submitted, &perform))?);
+        let (submitted, worker) = (Arc::clone(&submitted), worker(number));
+        started.push(threads::spawn(format!("{name}-{number}"), move || worker.run(&submitted))?);
     }
     Ok(submit)
 }
 
 /// Runs steps at up to [`limits::COMPACTION_BYTES_PER_SECOND`], to leave room for other disk work.
 fn run_paced_steps(submitted: &TaskReceiver, metrics: &ShardMetrics) {
-    while let Some(SubmittedTask { partition, task, back, span }) = submitted.recv() {
+    while let Some(SubmittedTask { partition, task, back, span, .. }) = submitted.recv() {
         let bytes = match &task {
             Task::Job(job) => job.paced_bytes(),
             _ => 0,
@@ -217,11 +272,5 @@ fn run_paced_steps(submitted: &TaskReceiver, metrics: &ShardMetrics) {
         back.send(Event::Done(partition, span.in_scope(|| task.perform(metrics))));
         let due = Duration::from_nanos(bytes * 1_000_000_000 / limits::COMPACTION_BYTES_PER_SECOND);
         std::thread::sleep(due.saturating_sub(began.elapsed()));
-    }
-}
-
-fn run_flusher(submitted: &TaskReceiver, perform: &impl Fn(TopicPartition, Task) -> TaskDone) {
-    while let Some(SubmittedTask { partition, task, back, span }) = submitted.recv() {
-        back.send(Event::Done(partition, span.in_scope(|| perform(partition, task))));
     }
 }

@@ -2,6 +2,8 @@
 //!
 //! An idle thread sleeps at once, because spinning takes the processor from the thread that would send the next task. The thread that
 //! became idle last gets that task, because its stack is still cached.
+//!
+//! If many tasks wait that can share their syncs, one thread takes them as a group.
 
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread::{self, Thread};
@@ -10,6 +12,11 @@ use quire_protocol::TopicId;
 use quire_protocol::sync::lock;
 
 use crate::fair_queue::FairQueue;
+
+/// Fewer tasks than this run alone: the pool's threads start them all at once, and their syncs wait for no other files.
+const GROUP_LEN_MIN: usize = 16;
+/// A group has this many tasks, or more if too few would be left for another group.
+const GROUP_LEN: usize = 64;
 
 /// The queue closes when the last clone is dropped.
 pub(crate) type Sender<T> = Arc<SharedSender<T>>;
@@ -41,6 +48,11 @@ impl<T> SharedSender<T> {
             thread.unpark();
         }
     }
+
+    /// Sends tasks at once, so that no thread starts one alone that belongs into a group.
+    pub(crate) fn send_all(&self, tasks: impl IntoIterator<Item = (TopicId, T)>) {
+        self.0.push_all(tasks);
+    }
 }
 
 impl<T> Drop for SharedSender<T> {
@@ -54,19 +66,39 @@ impl<T> Drop for SharedSender<T> {
 impl<T> Receiver<T> {
     /// Waits for a task. Returns `None` once the queue is empty and closed.
     pub(crate) fn recv(&self) -> Option<T> {
+        self.recv_group(|_| false).map(|(task, _)| task)
+    }
+
+    /// Like [`Receiver::recv`]. If the task can join a group and enough others wait, also returns those.
+    pub(crate) fn recv_group(&self, can_join: impl Fn(&T) -> bool) -> Option<(T, Vec<T>)> {
         let current = thread::current();
         loop {
             let mut state = self.lock();
             // After a spurious wake-up, the thread is still listed.
             state.idle.retain(|thread| thread.id() != current.id());
-            let task = state.tasks.pop();
-            if task.is_some() || state.is_closed {
-                return task;
+            if let Some(task) = state.tasks.pop() {
+                let others = if can_join(&task) { state.take_rest_of_group(can_join) } else { Vec::new() };
+                return Some((task, others));
+            }
+            if state.is_closed {
+                return None;
             }
             state.idle.push(current.clone());
             drop(state);
             thread::park();
         }
+    }
+
+    /// Adds tasks, and wakes a thread for each.
+    pub(crate) fn push_all(&self, tasks: impl IntoIterator<Item = (TopicId, T)>) {
+        let mut state = self.lock();
+        let mut woken = Vec::new();
+        for (topic, task) in tasks {
+            state.tasks.push(topic, task);
+            woken.extend(state.idle.pop());
+        }
+        drop(state);
+        woken.iter().for_each(Thread::unpark);
     }
 
     /// Returns a task if one waits.
@@ -76,6 +108,19 @@ impl<T> Receiver<T> {
 
     fn lock(&self) -> MutexGuard<'_, QueueState<T>> {
         lock(&self.0)
+    }
+}
+
+impl<T> QueueState<T> {
+    /// Removes the tasks that join one that was just removed.
+    fn take_rest_of_group(&mut self, can_join: impl Fn(&T) -> bool) -> Vec<T> {
+        let ready =
+            1 + self.tasks.items().filter(|task| can_join(task)).take(GROUP_LEN + GROUP_LEN_MIN).count();
+        if ready < GROUP_LEN_MIN {
+            return Vec::new();
+        }
+        let len = if ready < GROUP_LEN + GROUP_LEN_MIN { ready } else { GROUP_LEN };
+        self.tasks.take_wanted(len - 1, can_join)
     }
 }
 
@@ -110,6 +155,27 @@ mod tests {
         }
         drop(sender);
         assert_eq!(reports.recv_timeout(Duration::from_secs(20)), Ok(None));
+    }
+
+    #[test]
+    fn many_tasks_of_any_topic_form_groups_and_few_run_alone() {
+        for (count, lens) in [(3, vec![1, 1, 1]), (16, vec![16]), (80, vec![64, 16]), (200, vec![64, 64, 72])]
+        {
+            let (sender, receiver) = channel();
+            sender.send_all((0..2 * count).map(|task| (TopicId([task as u8 % 3; 16]), task)));
+            drop(sender);
+            let can_join = |task: &usize| task.is_multiple_of(2);
+            let (mut found_lens, mut all) = (Vec::new(), Vec::new());
+            while let Some((first, others)) = receiver.recv_group(can_join) {
+                assert!(others.iter().all(|other| can_join(&first) && can_join(other)));
+                if can_join(&first) {
+                    found_lens.push(1 + others.len());
+                }
+                all.extend(others.into_iter().chain([first]));
+            }
+            all.sort_unstable();
+            assert_eq!((found_lens, all), (lens, Vec::from_iter(0..2 * count)));
+        }
     }
 
     #[test]

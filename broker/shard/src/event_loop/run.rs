@@ -254,15 +254,20 @@ impl EventLoop {
         let Outputs { back, flushers, .. } = &self.outputs;
         let mut partitions = Vec::with_capacity(self.tasks.len());
         let mut journaled = Vec::with_capacity(self.tasks.len());
+        let mut sharing = Vec::new();
         for (partition, task) in self.tasks.drain(..) {
             match task {
                 Task::Job(job) if job.uses_journal() && flushers.journal.is_some() => {
                     partitions.push(partition);
                     journaled.push(job);
                 }
+                task if task.can_share_barrier() => {
+                    sharing.push((partition, task, self.shard.span_of(partition)))
+                }
                 task => self.shard.span_of(partition).in_scope(|| flushers.submit(partition, task, back)),
             }
         }
+        flushers.submit_together(sharing, back);
         if let Some(writer) = &flushers.journal {
             writer.submit(partitions, journaled, back);
         }

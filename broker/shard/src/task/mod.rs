@@ -149,6 +149,37 @@ impl Task {
         done
     }
 
+    /// Whether the task creates a log's first segment or closes a log, which many logs do at the same time.
+    pub(crate) fn can_share_barrier(&self) -> bool {
+        match self {
+            Task::Job(job) => job.can_share_barrier(),
+            task => matches!(task, Task::Close(_)),
+        }
+    }
+
+    /// Runs tasks of one kind that [can share a barrier](Task::can_share_barrier), and returns their results in order. Returns the tasks
+    /// if the disk has no barrier.
+    pub(crate) fn run_with_barrier(tasks: Vec<Task>) -> Result<Vec<TaskDone>, Vec<Task>> {
+        let (mut jobs, mut logs) = (Vec::new(), Vec::new());
+        for task in tasks {
+            match task {
+                Task::Job(job) if logs.is_empty() => jobs.push(job),
+                Task::Close(log) if jobs.is_empty() => logs.push(*log),
+                _ => unreachable!("a group has only jobs or only closes"),
+            }
+        }
+        if logs.is_empty() {
+            return match Job::run_with_barrier(jobs) {
+                Ok(results) => Ok(results.into_iter().map(TaskDone::Job).collect()),
+                Err(jobs) => Err(jobs.into_iter().map(Task::Job).collect()),
+            };
+        }
+        match Log::close_with_barrier(logs) {
+            Ok(results) => Ok(results.into_iter().map(TaskDone::Closed).collect()),
+            Err(logs) => Err(logs.into_iter().map(|log| Task::Close(Box::new(log))).collect()),
+        }
+    }
+
     /// Runs the task on the calling thread, which blocks on disk I/O, and returns its result.
     pub fn run(self) -> TaskDone {
         match self {

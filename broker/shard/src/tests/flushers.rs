@@ -2,8 +2,9 @@
 
 use std::assert_matches;
 
+use quire_protocol::CollectBTree;
 use quire_storage::disk::Disk;
-use quire_storage::{JobOptions, NewBatch};
+use quire_storage::{JobOptions, Journal, JournalOptions, NewBatch};
 
 use super::*;
 use crate::disk::flush::Flushers;
@@ -94,4 +95,66 @@ fn no_other_job_waits_behind_a_job_of_a_key_index() {
     }
     drop((receiver, queue));
     flushers.join();
+}
+
+#[test]
+fn many_first_writes_and_closes_share_their_syncs() {
+    const LOGS: u64 = 100;
+    for has_barrier in [true, false] {
+        let health = DiskHealth::new(1, 5, Duration::from_secs(5), SharedMetadata::new());
+        let (queue, flushers) = Flushers::start(4, 4, &ShardMetrics::none(), &health).expect("threads start");
+        let (events, done) = crossbeam_channel::unbounded();
+        let back = DirectSender { events, thread: std::thread::current(), task: Arc::default() };
+        let disk = SimDisk::new(1);
+        disk.set_has_barrier(has_barrier);
+        // Returns the results in the order of the tasks, and the syncs that they took.
+        let run = |tasks: Vec<Task>| {
+            let syncs = || disk.counters().syncs + disk.counters().dir_syncs;
+            let before = syncs();
+            let numbered =
+                (0..).zip(tasks).map(|(number, task)| (partition(number), task, tracing::Span::none()));
+            queue.submit_together(numbered.collect(), &back);
+            let results = (0..LOGS).map(|_| match done.recv_timeout(TIMEOUT) {
+                Ok(Event::Done(partition, done)) => (partition, done),
+                other => panic!("{other:?}"),
+            });
+            (results.collect_map().into_values(), syncs() - before)
+        };
+
+        let journal = Journal::open(JournalOptions::new(Arc::new(disk.clone()), "/".as_ref(), 1024 * 1024));
+        let journal = Some(journal.expect("an empty disk"));
+        let options = quire_storage::LogOptions { journal, repairs_holes: true, ..Default::default() };
+        let bytes = test_batch("needs a segment");
+        let batch =
+            NewBatch { header: BatchHeader::check(&bytes).expect("just built"), bytes: bytes[..].into() };
+        let (mut logs, mut rolls) = (Vec::new(), Vec::new());
+        for number in 0..LOGS as u32 {
+            let dir = PathBuf::from(format!("/topics/{number}"));
+            let opened = Log::open(Arc::new(disk.clone()), &dir, partition(number), options.clone());
+            let (mut log, _) = opened.expect("a new log");
+            log.append(vec![batch.clone()], CONTEXT).expect_err("there is no segment yet");
+            rolls.push(Task::Job(
+                log.next_job(JobOptions { sync: false }).expect("a job creates the segment"),
+            ));
+            logs.push(log);
+        }
+
+        let (results, syncs) = run(rolls);
+        assert_eq!(syncs, if has_barrier { 2 * 3 } else { 5 * LOGS }, "two groups");
+        for (log, done) in logs.iter_mut().zip(results) {
+            let TaskDone::Job(done) = done else { panic!("{done:?}") };
+            log.complete(done);
+            log.append(vec![batch.clone()], CONTEXT).expect("the log has its segment");
+        }
+
+        let (mut results, syncs) = run(logs.into_iter().map(|log| Task::Close(Box::new(log))).collect());
+        assert!(results.all(|done| matches!(done, TaskDone::Closed(Ok(())))));
+        assert_eq!(syncs, if has_barrier { LOGS + 2 * 5 } else { 9 * LOGS });
+        drop(queue);
+        flushers.join();
+    }
+}
+
+fn partition(number: u32) -> TopicPartition {
+    TopicPartition { partition: quire_protocol::PartitionIndex(number), ..PARTITION }
 }

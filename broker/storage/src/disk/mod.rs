@@ -55,6 +55,13 @@ pub trait Disk: Debug + Send + Sync + 'static {
     /// Makes the directory's entries durable.
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
 
+    /// Returns a barrier for the file system that holds `dir`. Returns `None` if the system has none that is reliable, or if its sync
+    /// would wait for many unsynced bytes of others.
+    fn open_barrier(&self, dir: &Path) -> Option<Box<dyn Barrier>> {
+        let _ = dir;
+        None
+    }
+
     /// Bytes that can still be written on the file system that holds `dir`.
     fn free_bytes(&self, dir: &Path) -> io::Result<u64>;
 
@@ -80,6 +87,15 @@ pub trait Disk: Debug + Send + Sync + 'static {
     /// Takes an exclusive lock on the file at `path`, creating it if needed. The lock is held until the
     /// returned value is dropped or the process ends. `WouldBlock` if another process holds it.
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>>;
+}
+
+/// A sync of a whole file system, which replaces the syncs of many small files and their directories.
+pub trait Barrier {
+    /// Whether `dir` is on the barrier's file system.
+    fn covers(&self, dir: &Path) -> bool;
+
+    /// Makes all directories durable, and the files that were created since the barrier was opened. An error may belong to any file.
+    fn sync(&self) -> io::Result<()>;
 }
 
 /// Methods take `&self` and explicit positions: one thread may write while others read and sync.

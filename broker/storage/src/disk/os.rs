@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::fs::{self, File, TryLockError};
 use std::io::{self, IoSlice};
 use std::ops::Range;
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use rustix::fs::{Access, AtFlags};
 use rustix::io::Errno;
 
 use super::system::{self, ReserveOutcome};
-use super::{Disk, DiskFile, OpenMode, direct};
+use super::{Barrier, Disk, DiskFile, OpenMode, direct};
 use crate::mmap::{FileExtent, Mapping};
 
 /// Only their owner may read records and metadata.
@@ -23,6 +23,8 @@ const FILE_MODE: u32 = 0o600;
 const IO_SLICES_MAX: usize = 1024;
 /// Zeros written at once where the file system cannot allocate (bytes).
 const ZEROS_LEN: usize = 64 * 1024;
+/// A barrier waits for the unsynced bytes of all programs, so there is none above this many. A slow cloud volume writes them in 2 s.
+const BARRIER_BACKLOG_BYTES_MAX: u64 = 256 * 1024 * 1024;
 
 thread_local! {
     static SYNC_COUNT: Cell<u64> = const { Cell::new(0) };
@@ -103,6 +105,15 @@ impl Disk for OsDisk {
         system::current().sync_dir(&dir)
     }
 
+    fn open_barrier(&self, dir: &Path) -> Option<Box<dyn Barrier>> {
+        let dir = File::open(dir).ok()?;
+        let device = dir.metadata().ok()?.dev();
+        let system = system::current();
+        let is_usable =
+            system.can_sync_file_system(&dir) && system.unsynced_bytes()? <= BARRIER_BACKLOG_BYTES_MAX;
+        if is_usable { Some(Box::new(OsBarrier { dir, device })) } else { None }
+    }
+
     fn free_bytes(&self, dir: &Path) -> io::Result<u64> {
         let stat = rustix::fs::statvfs(dir)?;
         Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
@@ -130,6 +141,26 @@ impl Disk for OsDisk {
 /// Whether this process may write the file. Files restored from a backup may belong to another user.
 fn is_writable(path: &Path) -> bool {
     rustix::fs::accessat(rustix::fs::CWD, path, Access::WRITE_OK, AtFlags::EACCESS).is_ok()
+}
+
+struct OsBarrier {
+    /// The kernel reports to this descriptor every write that has failed on the file system since it was opened.
+    dir: File,
+    device: u64,
+}
+
+impl Barrier for OsBarrier {
+    fn covers(&self, dir: &Path) -> bool {
+        dir.metadata().is_ok_and(|found| found.dev() == self.device)
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        SYNC_COUNT.set(SYNC_COUNT.get() + 2);
+        system::current().sync_file_system(&self.dir)?;
+        // ext4 without a journal writes its last blocks after it has flushed the disk's cache. And before Linux 5.17, only this call
+        // reports a failed commit of the file system's journal.
+        system::current().sync_dir(&self.dir)
+    }
 }
 
 #[derive(Debug)]

@@ -146,3 +146,18 @@ fn a_lock_has_one_holder() {
         drop(disk.lock(&path).expect("free again"));
     });
 }
+
+#[test]
+fn a_barrier_syncs_its_own_file_system() {
+    on_each_disk(|disk, dir| {
+        // The machine's disk has none on some file systems, or while other programs write much.
+        let Some(barrier) = disk.open_barrier(dir) else { return };
+        write(&*disk.open(&dir.join("f"), OpenMode::CreateNew).expect("new"), 0, b"departed");
+        assert!(barrier.covers(dir));
+        barrier.sync().expect("a healthy disk");
+        assert_eq!(read_file(disk, &dir.join("f")), b"departed");
+    });
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    assert!(OsDisk.open_barrier(dir.path()).is_none_or(|barrier| !barrier.covers(Path::new("/dev"))));
+    system::portable::run(|| assert!(OsDisk.open_barrier(dir.path()).is_none()));
+}

@@ -26,6 +26,21 @@ pub(crate) trait System {
         Ok(rustix::fs::fsync(dir)?)
     }
 
+    /// Whether [`System::sync_file_system`] is known to make this directory's file system durable, and to report lost writes.
+    fn can_sync_file_system(&self, _dir: &File) -> bool {
+        false
+    }
+
+    /// Writes all files and directories of the file system that holds `dir`.
+    fn sync_file_system(&self, _dir: &File) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    /// Returns the bytes of the page cache that are not on a disk yet, if the system reports that.
+    fn unsynced_bytes(&self) -> Option<u64> {
+        None
+    }
+
     /// Extends a file by `range`, from its end. The default reserves nothing: only writes find a full disk.
     fn reserve(&self, file: &File, range: Range<u64>) -> rustix::io::Result<ReserveOutcome> {
         rustix::io::retry_on_intr(|| rustix::fs::ftruncate(file, range.end)).map(|()| ReserveOutcome::Done)
@@ -91,12 +106,31 @@ mod native {
     const FADVISE_CHUNK_BYTES: u64 = 128 * 1024;
     /// On a `tmpfs` with less free space than this (bytes), space is reserved as on any disk.
     const TMPFS_FREE_BYTES_MIN: u64 = 1024 * 1024 * 1024;
+    /// The magic numbers of ext4, XFS and Btrfs. Others, such as FUSE, may ignore `syncfs`.
+    const SYNCFS_FILE_SYSTEMS: [u32; 3] = [0xef53, 0x5846_5342, 0x9123_683e];
+    /// The first release of Linux whose `syncfs` reports lost writes.
+    const SYNCFS_RELEASE_MIN: (u32, u32) = (5, 8);
 
     pub(super) struct Native;
 
     impl System for Native {
         fn sync_data(&self, file: &File) -> io::Result<()> {
             Ok(rustix::fs::fdatasync(file)?)
+        }
+
+        fn can_sync_file_system(&self, dir: &File) -> bool {
+            let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
+            parse_release(&release).is_some_and(|release| release >= SYNCFS_RELEASE_MIN)
+                && rustix::fs::fstatfs(dir)
+                    .is_ok_and(|stat| SYNCFS_FILE_SYSTEMS.contains(&(stat.f_type as u32)))
+        }
+
+        fn sync_file_system(&self, dir: &File) -> io::Result<()> {
+            Ok(rustix::fs::syncfs(dir)?)
+        }
+
+        fn unsynced_bytes(&self) -> Option<u64> {
+            parse_unsynced_bytes(&std::fs::read_to_string("/proc/meminfo").ok()?)
         }
 
         fn reserve(&self, file: &File, range: Range<u64>) -> rustix::io::Result<ReserveOutcome> {
@@ -170,6 +204,19 @@ mod native {
         }
     }
 
+    fn parse_release(release: &str) -> Option<(u32, u32)> {
+        let mut numbers =
+            release.split(|letter: char| !letter.is_ascii_digit()).map(|number| number.parse().ok());
+        Some((numbers.next()??, numbers.next()??))
+    }
+
+    fn parse_unsynced_bytes(meminfo: &str) -> Option<u64> {
+        let kib = |field: &str| -> Option<u64> {
+            meminfo.lines().find_map(|line| line.strip_prefix(field)?.strip_suffix("kB")?.trim().parse().ok())
+        };
+        Some((kib("Dirty:")? + kib("Writeback:")?) * 1024)
+    }
+
     /// Whether the file is on a `tmpfs` with far more than `bytes` free. Reserving there allocates and clears
     /// memory, which the write does more cheaply and only when needed.
     fn is_roomy_tmpfs(file: &File, bytes: u64) -> bool {
@@ -189,6 +236,17 @@ mod native {
         use crate::disk::{Disk, OpenMode, OsDisk};
 
         const MIB: u64 = 1024 * 1024;
+
+        #[test]
+        fn the_kernels_release_and_backlog_are_parsed() {
+            assert_eq!(parse_release("5.10.0-8-amd64\n"), Some((5, 10)));
+            assert_eq!(parse_release("4.18-rc1"), Some((4, 18)));
+            assert_eq!(parse_release(""), None);
+            let meminfo = "WritebackTmp:   9 kB\nDirty:     300 kB\nWriteback:   20 kB\n";
+            assert_eq!(parse_unsynced_bytes(meminfo), Some(320 * 1024));
+            assert_eq!(parse_unsynced_bytes("Dirty: 300 kB\n"), None);
+            assert!(Native.unsynced_bytes().is_some());
+        }
 
         /// Operators choose a volume by this count, and a large folio multiplies it.
         #[test]

@@ -2,7 +2,9 @@
 
 mod compact;
 mod cut;
+mod file_changes;
 mod first_frame;
+mod maintenance;
 
 use std::io;
 use std::ops::Range;
@@ -13,7 +15,7 @@ use quire_protocol::ids::Offset;
 use rustix::io::Errno;
 
 use crate::aside::SetAsideFile;
-use crate::checkpoint::{self, Checkpoint};
+use crate::checkpoint::Checkpoint;
 use crate::disk::{Disk, DiskFile, OpenMode, create_fresh};
 use crate::epochs::EpochCache;
 use crate::error::CloseError;
@@ -31,17 +33,17 @@ use crate::repair::{InstallWork, RepairOutcome, RepairStep, Replacement};
 use crate::room::write_zeros;
 use crate::segment::Segment;
 use crate::shared::SharedLog;
-use crate::small_file::{self, ReplaceError};
+use crate::small_file::ReplaceError;
 use crate::suspicion::Suspicion;
 use crate::synced_end;
-use crate::timestamps;
 use crate::transactions::TransactionSnapshot;
-use crate::unwritten;
 
 pub(crate) use compact::{
     Compaction, CompactionOutput, HeldForRepairs, Plan, SourceSegment, StepError, StepOutcome, SwapWork,
 };
 pub(crate) use cut::{TruncateDone, TruncateTarget, TruncateWork};
+pub(crate) use file_changes::{Change, FileChanges};
+pub(crate) use maintenance::run_maintenance;
 
 /// File work of one log. If it is dropped without running, the log waits for it forever.
 #[derive(Debug)]
@@ -482,11 +484,7 @@ impl Job {
                 Outcome::WrittenBack { result }
             }
             Task::Maintenance(context, work) => {
-                let result = context.run(*work).map(Box::new);
-                if result.as_ref().is_err_and(|failure| failure.kind == FailureKind::Fatal) {
-                    Suspicion::LOST_WRITES.add_if_possible(&*context.disk, &context.dir);
-                }
-                Outcome::Maintenance { result }
+                return run_maintenance([(context, *work)], None).pop().expect("each job has a result");
             }
             Task::Compact(compaction) => Outcome::Compacted { result: Box::new(compaction.step()) },
             Task::Cancel(compaction) => {
@@ -539,11 +537,7 @@ impl JobDone {
 }
 
 impl JobContext {
-    fn run(&self, work: MaintenanceWork) -> Result<MaintenanceDone, Failure> {
-        if self.is_marked_clean {
-            small_file::remove(&*self.disk, &self.dir, checkpoint::CLEAN_MARKER_NAME)
-                .map_err(Failure::of("removing the clean marker"))?;
-        }
+    fn run(&self, work: MaintenanceWork, changes: &mut FileChanges) -> Result<MaintenanceDone, Failure> {
         match work {
             MaintenanceWork::Open(work) => match self.open_active_segment(&work) {
                 Err(failure)
@@ -560,9 +554,9 @@ impl JobContext {
                 }
                 grown => grown,
             },
-            MaintenanceWork::Roll(work) => self.roll_segment(work),
+            MaintenanceWork::Roll(work) => self.roll_segment(work, changes),
             MaintenanceWork::Retain(work) => self.apply_retention(work),
-            MaintenanceWork::Checkpoint(work) => self.write_checkpoint(work),
+            MaintenanceWork::Checkpoint(work) => Ok(work.into_changes(changes)),
             MaintenanceWork::MarkSynced(end) => {
                 synced_end::advance_marker(&*self.disk, &self.dir, end);
                 Ok(MaintenanceDone::SyncedMarked)
@@ -653,7 +647,7 @@ impl JobContext {
         Ok(end)
     }
 
-    fn roll_segment(&self, work: RollWork) -> Result<MaintenanceDone, Failure> {
+    fn roll_segment(&self, work: RollWork, changes: &mut FileChanges) -> Result<MaintenanceDone, Failure> {
         if work.manifest.is_full() {
             let error = io::Error::other("the log has as many segments as it may have");
             return Err(Failure { operation: "adding a segment", error, kind: FailureKind::TooManySegments });
@@ -683,19 +677,15 @@ impl JobContext {
                 return Err(failure);
             }
         };
+        if work.is_first {
+            *changes = maintenance::first_roll_changes(&manifest, work.repairs_holes);
+            return Ok(MaintenanceDone::Rolled { manifest, name, file, writable });
+        }
         // A manifest that lists a segment must not be durable before the segment's name is.
         self.disk.sync_dir(&self.dir).map_err(Failure::of_sync("syncing the log's directory"))?;
         self.replace_manifest(&manifest)?;
         if let Some(replaced) = replaced {
             recovery::remove_segment(&*self.disk, &self.dir, replaced.name());
-        }
-        if work.is_first {
-            // A leftover marker would make the log look empty if the manifest were ever lost.
-            unwritten::remove(&*self.disk, &self.dir, manifest.partition).map_err(|error| Failure {
-                operation: "removing the marker of an unwritten log",
-                error,
-                kind: FailureKind::Fatal,
-            })?;
         }
         if work.repairs_holes {
             manifest_copy::refresh(&*self.disk, &self.dir);
@@ -738,33 +728,6 @@ impl JobContext {
             oldest.load_first_append_time(&*self.disk, &self.dir);
         }
         Ok(MaintenanceDone::Retained { manifest, removed: removed.len() })
-    }
-
-    fn write_checkpoint(&self, work: CheckpointWork) -> Result<MaintenanceDone, Failure> {
-        let (disk, dir) = (&*self.disk, self.dir.as_path());
-        for IndexToStore { segment, sealed, index, .. } in &work.indexes {
-            index.store(disk, dir, segment.name(), sealed).map_err(Failure::of("writing an index"))?;
-        }
-        if let Some(producers) = &work.producers {
-            producers.store(disk, dir).map_err(Failure::of("writing what is known of the producers"))?;
-        }
-        if let Some(body) = &work.timestamps {
-            timestamps::store(disk, dir, body)
-                .map_err(Failure::of("writing the bounds of the timestamps"))?;
-        }
-        work.epochs.store(disk, dir).map_err(Failure::of("writing the leader epochs"))?;
-        work.checkpoint.store(disk, dir).map_err(Failure::of("writing a checkpoint"))?;
-        // After the checkpoint, because an open uses a snapshot only up to the high watermark that it recovers.
-        if let Some(transactions) = &work.transactions {
-            transactions.store(disk, dir).map_err(Failure::of("writing the state of the transactions"))?;
-        }
-        self.store_removals(work.removals)?;
-        let stored = work.indexes.into_iter().filter(|index| index.is_final).map(|index| index.segment);
-        Ok(MaintenanceDone::Checkpointed {
-            checkpoint: work.checkpoint,
-            stored: stored.collect(),
-            transactions: work.transactions,
-        })
     }
 
     fn update_suspicion(&self, suspicion_update: SuspicionUpdate) -> Result<MaintenanceDone, Failure> {

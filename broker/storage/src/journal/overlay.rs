@@ -13,7 +13,7 @@ use quire_protocol::CollectBTree;
 use quire_protocol::sync::{read_lock, write_lock};
 
 use super::replay::{Patch, Replay};
-use crate::disk::{Disk, DiskFile, Mapping, OpenMode};
+use crate::disk::{Barrier, Disk, DiskFile, Mapping, OpenMode};
 
 #[derive(Debug)]
 pub(crate) struct Overlay {
@@ -73,6 +73,10 @@ impl Disk for Overlay {
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         self.disk.sync_dir(dir)
+    }
+
+    fn open_barrier(&self, dir: &Path) -> Option<Box<dyn Barrier>> {
+        self.disk.open_barrier(dir)
     }
 
     fn free_bytes(&self, dir: &Path) -> io::Result<u64> {

@@ -8,6 +8,7 @@
 //! Always log start ≤ high watermark ≤ end and durable end ≤ end. Only a successful sync moves the durable end. An append only
 //! writes: jobs open files and allocate space ahead of it.
 
+mod closing;
 mod compacting;
 mod copied;
 mod direct;
@@ -36,11 +37,10 @@ use crate::aside::SetAsideFiles;
 use crate::checkpoint::Checkpoint;
 use crate::disk::{Disk, DiskFile};
 use crate::epochs::EpochCache;
-use crate::error::{AppendError, AppendErrorKind, CloseError, OpenError, ReadError};
+use crate::error::{AppendError, AppendErrorKind, OpenError, ReadError};
 use crate::floor::SpaceFloor;
 use crate::jobs::{SuspicionUpdate, shortage_of};
 use crate::journal::Journal;
-use crate::key_index::StepKind;
 use crate::manifest::{Manifest, SEGMENT_LEN_MAX};
 use crate::open_segments::OpenSegments;
 use crate::poison::{Poison, PoisonReason, ResourceShortage};
@@ -312,6 +312,10 @@ impl Log {
             producer_snapshot_offset: tail.next_offset,
             stored_timestamps,
         };
+        if directory == DirectoryState::MarkedClean && tail.is_synced != log.options.is_synced {
+            // The setting has changed since the close, and recovery reads from the checkpoint whether records can be missing.
+            log.maintenance.due.insert(DueJob::Checkpoint);
+        }
         log.load_removals();
         log.renew_key_index();
         log.store_rebuilt_transactions();
@@ -359,12 +363,22 @@ impl Log {
         }
     }
 
-    /// Records that `leader_epoch` starts at the log end. The next checkpoint makes this durable.
+    /// Records that `leader_epoch` starts at the log end, and schedules the checkpoint that makes this durable. A log that is new, or
+    /// unchanged since a clean close, leaves that to a later checkpoint or its close, because thousands of those start at once.
     pub fn start_epoch(&mut self, leader_epoch: LeaderEpoch) {
         assert!(leader_epoch >= self.tail.leader_epoch, "leader epochs never decrease");
         self.limit_removals_to_end();
-        if self.enter_epoch(leader_epoch, self.tail.next_offset) {
-            self.maintenance.due.insert(DueJob::Checkpoint);
+        if !self.enter_epoch(leader_epoch, self.tail.next_offset) {
+            return;
+        }
+        match self.maintenance.directory {
+            // Recovery finds an epoch in its frames. An epoch without frames may be lost, because no append waits for its checkpoint.
+            DirectoryState::Unwritten | DirectoryState::MarkedClean => {
+                self.maintenance.has_postponed_epoch = true
+            }
+            DirectoryState::StaleManifest | DirectoryState::InUse => {
+                self.maintenance.due.insert(DueJob::Checkpoint)
+            }
         }
     }
 
@@ -650,39 +664,6 @@ impl Log {
 
     fn bytes_to_allocate(&self) -> u64 {
         self.maintenance.allocation.rejected_bytes.max(WRITABLE_BYTES_MIN.min(self.options.segment_bytes))
-    }
-
-    /// Syncs, writes a checkpoint and the indexes, and marks the log clean. It blocks; readers stay usable.
-    ///
-    /// # Errors
-    /// If the log cannot be marked clean. The next open then recovers it.
-    pub fn close(mut self) -> Result<(), CloseError> {
-        if self.flush.is_running
-            || self.maintenance.running.is_some()
-            || self.compacting.is_running
-            || self.key_indexing.is_running()
-            || self.repairs.is_running
-        {
-            return Err(CloseError::JobUnderWay);
-        }
-        self.discard_compaction();
-        self.discard_repair();
-        if let Some(reason) = self.poison.reason() {
-            return Err(CloseError::Poisoned(Arc::clone(reason)));
-        }
-        if self.is_corrupt() {
-            self.remove_clean_marker()?;
-            // The job that stores the mark has not run yet, or has failed on a full disk.
-            if self.is_marked_corrupt && !self.suspicion.is_damaged {
-                Suspicion::DAMAGED.add_if_possible(&*self.shared.disk, &self.shared.dir);
-            }
-            return Err(CloseError::Corrupt);
-        }
-        let index_step = self.key_index_step(StepKind::Close);
-        self.close_cleanly()?;
-        // The index comes last, so that it takes no space that the checkpoint needs. After a failure the next open catches up.
-        let _ = index_step.map(|step| step.run());
-        Ok(())
     }
 
     /// Returns the file to write to, if `bytes` and `records` can be appended now.

@@ -16,7 +16,7 @@ use super::{AbortedEntry, AbortedIndex, Block};
 use crate::disk::Disk;
 use crate::manifest::Manifest;
 use crate::recovery::remove_garbage;
-use crate::small_file::{self, Format, LoadError};
+use crate::small_file::{self, Format, LoadError, SmallFile};
 
 pub(crate) const FILE_NAME: &str = "transactions";
 const BLOCK_SUFFIX: &str = ".aborted";
@@ -58,12 +58,26 @@ impl TransactionSnapshot {
 
     /// Durably writes the new blocks and then the snapshot, and removes the files of other blocks.
     pub(crate) fn store(&self, disk: &dyn Disk, dir: &Path) -> io::Result<()> {
-        self.aborted.blocks.iter().try_for_each(|block| block.store(disk, dir))?;
-        small_file::replace(disk, dir, FILE_NAME, FORMAT, &self.encode())?;
+        self.new_block_files().try_for_each(|file| file.store(disk, dir))?;
+        self.to_file().store(disk, dir)?;
+        self.remove_other_blocks(disk, dir);
+        Ok(())
+    }
+
+    /// Returns the files that must be durable before the snapshot.
+    pub(crate) fn new_block_files(&self) -> impl Iterator<Item = SmallFile> {
+        self.aborted.blocks.iter().filter_map(Block::unstored_file)
+    }
+
+    pub(crate) fn to_file(&self) -> SmallFile {
+        SmallFile::new(FILE_NAME, FORMAT, &self.encode())
+    }
+
+    /// Removes the blocks that the snapshot does not list, once it is durable.
+    pub(crate) fn remove_other_blocks(&self, disk: &dyn Disk, dir: &Path) {
         if !self.aborted.is_swept {
             remove_blocks_except(disk, dir, &self.aborted);
         }
-        Ok(())
     }
 
     /// Loads the snapshot, if it is intact and usable. Any other is durably removed.
@@ -155,12 +169,12 @@ impl Block {
         format!("{:020}{BLOCK_SUFFIX}", self.last_marker.0)
     }
 
-    fn store(&self, disk: &dyn Disk, dir: &Path) -> io::Result<()> {
-        let Some(entries) = &self.unstored else { return Ok(()) };
+    fn unstored_file(&self) -> Option<SmallFile> {
+        let entries = self.unstored.as_ref()?;
         let mut body = Vec::new();
         self.encode(&mut body);
         entries.iter().for_each(|entry| entry.encode(&mut body));
-        small_file::replace(disk, dir, &self.file_name(), BLOCK_FORMAT, &body)
+        Some(SmallFile::new(&self.file_name(), BLOCK_FORMAT, &body))
     }
 
     fn encode(&self, out: &mut Vec<u8>) {

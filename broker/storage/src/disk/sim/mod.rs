@@ -11,6 +11,7 @@
 
 use quire_protocol::CollectBTree;
 
+mod barrier;
 mod fault;
 mod inode;
 mod names;
@@ -30,9 +31,10 @@ use quire_protocol::rng::{Random, SplitMix64};
 use quire_protocol::sync::lock;
 use rustix::io::Errno;
 
+use self::barrier::SimBarrier;
 use self::inode::{Inode, WriteOrder};
 use self::names::{InodeId, Namespace};
-use super::{Disk, DiskFile, OpenMode};
+use super::{Barrier, Disk, DiskFile, OpenMode};
 use crate::mmap::Mapping;
 
 pub use self::fault::{CrashOptions, Fault, ProcessStopped, Survival};
@@ -64,6 +66,10 @@ struct State {
     locks: BTreeSet<PathBuf>,
     capacity: Option<u64>,
     is_full_when_synced: bool,
+    has_barrier: bool,
+    /// Counts the failed write-backs of all files.
+    write_back_failures: u64,
+    failures_seen_by_barriers: u64,
     /// The number of the current process. Handles of an earlier process are dead.
     process: u64,
     failing: FaultSchedule,
@@ -97,6 +103,9 @@ impl SimDisk {
             locks: BTreeSet::new(),
             capacity: None,
             is_full_when_synced: false,
+            has_barrier: true,
+            write_back_failures: 0,
+            failures_seen_by_barriers: 0,
             process: 0,
             failing: FaultSchedule::default(),
             is_stopped: false,
@@ -124,6 +133,11 @@ impl SimDisk {
     /// ENOSPC, and otherwise acts like [`Fault::SyncFails`].
     pub fn set_full_when_synced(&self, is_full: bool) {
         self.lock_state().is_full_when_synced = is_full;
+    }
+
+    /// Sets whether the disk has a [`Barrier`], as it does at first.
+    pub fn set_has_barrier(&self, has_barrier: bool) {
+        self.lock_state().has_barrier = has_barrier;
     }
 
     /// Injects a fault.
@@ -322,6 +336,10 @@ impl Disk for SimDisk {
         })
     }
 
+    fn open_barrier(&self, _dir: &Path) -> Option<Box<dyn Barrier>> {
+        Some(Box::new(SimBarrier::open(self)?))
+    }
+
     fn free_bytes(&self, _dir: &Path) -> io::Result<u64> {
         let state = self.lock_state();
         state.check_running()?;
@@ -412,6 +430,7 @@ impl State {
         let mut rng = self.rng.clone();
         self.inode_mut(inode).fail_write_back(&mut rng);
         self.rng = rng;
+        self.write_back_failures += 1;
     }
 
     fn free_bytes(&self) -> u64 {

@@ -111,6 +111,11 @@ impl Namespace {
         Ok(())
     }
 
+    pub(super) fn sync_all(&mut self) {
+        self.pending.clear();
+        self.stored = self.live.clone();
+    }
+
     /// Stores the changes that wait for this directory alone.
     fn persist_changes(&mut self, dir: &Path) {
         for pending in std::mem::take(&mut self.pending) {

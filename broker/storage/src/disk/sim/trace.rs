@@ -26,6 +26,8 @@ pub enum Operation {
     Allocate(PathBuf, u64),
     /// A file was synced.
     Sync(PathBuf),
+    /// A barrier synced all files and directories.
+    SyncAll,
 }
 
 /// An operation and how it ended.
@@ -45,7 +47,7 @@ pub struct Counters {
     pub writes: u64,
     /// Bytes passed to writes, including failed ones.
     pub bytes_written: u64,
-    /// File syncs.
+    /// Syncs of files and of barriers.
     pub syncs: u64,
     /// Directory syncs.
     pub dir_syncs: u64,

@@ -15,9 +15,9 @@ use quire_protocol::limits;
 use self::state::{AllocationStatus, Deletion, DueJob, SpaceJob};
 use super::direct::Deferral;
 use super::{ActiveSegment, Log};
-use crate::checkpoint::{CLEAN_MARKER_NAME, Checkpoint};
+use crate::checkpoint::Checkpoint;
 use crate::disk::DiskFile;
-use crate::error::{AppendErrorKind, CloseError};
+use crate::error::AppendErrorKind;
 use crate::floor::{Purpose, is_below_floor};
 use crate::jobs::{
     CheckpointWork, Failure, FailureKind, IndexToStore, Job, JobContext, JobDone, JobKind, MaintenanceDone,
@@ -30,7 +30,7 @@ use crate::recovery::DirectoryState;
 use crate::retention::{DeletedRange, RetentionReason};
 use crate::segment::Segment;
 use crate::suspicion::Suspicion;
-use crate::{small_file, synced_end, timestamps};
+use crate::timestamps;
 
 /// The first allocation for a segment, and so the disk usage of a log with a few records (bytes).
 const FIRST_ALLOCATION_BYTES: u64 = 64 * 1024;
@@ -168,7 +168,7 @@ impl Log {
         Some(self.maintenance_job(work))
     }
 
-    fn maintenance_job(&mut self, work: MaintenanceWork) -> Job {
+    pub(super) fn maintenance_job(&mut self, work: MaintenanceWork) -> Job {
         let job = Job::maintenance(self.job_context(), work);
         self.maintenance.running = Some(job.kind());
         if matches!(job.kind(), JobKind::Grow | JobKind::Roll) {
@@ -276,59 +276,7 @@ impl Log {
         self.maintenance.due.insert(DueJob::Seal);
     }
 
-    /// Forces the next open to run recovery, even if nothing was written since the last close.
-    pub(super) fn remove_clean_marker(&self) -> Result<(), CloseError> {
-        if self.maintenance.directory != DirectoryState::MarkedClean {
-            return Ok(());
-        }
-        small_file::remove(&*self.shared.disk, &self.shared.dir, CLEAN_MARKER_NAME)
-            .map(drop)
-            .map_err(|source| CloseError::Io { operation: "removing the clean marker", source })
-    }
-
-    pub(super) fn close_cleanly(mut self) -> Result<(), CloseError> {
-        if let Some(suspicion_update) = self.maintenance.due.suspicion_update.take() {
-            self.maintenance_job(MaintenanceWork::UpdateSuspicion(suspicion_update)).run().into_result()?;
-            self.maintenance.directory.leave(DirectoryState::MarkedClean);
-        }
-        let is_untouched = self.maintenance.directory == DirectoryState::MarkedClean
-            && !self.maintenance.due.contains(DueJob::Checkpoint);
-        if is_untouched || self.maintenance.directory == DirectoryState::Unwritten {
-            return Ok(());
-        }
-        if let Some(work) = self.next_sync() {
-            let done = self.complete(Job::sync(work).run());
-            if let Some(reason) = done.poisoned {
-                return Err(CloseError::Poisoned(Arc::new(reason)));
-            }
-        }
-        let stored = self.write_final_checkpoint();
-        let (disk, dir) = (&*self.shared.disk, self.shared.dir.as_path());
-        let checkpoint =
-            stored.inspect_err(|_| synced_end::write_marker(disk, dir, self.durable.next_offset))?;
-        // A clean open removes nothing, so the note would outlast a later truncation.
-        synced_end::remove(disk, dir)
-            .map_err(|source| CloseError::Io { operation: "removing the note of the synced end", source })?;
-        checkpoint
-            .write_clean_marker(disk, dir)
-            .map_err(|source| CloseError::Io { operation: "marking the log clean", source })
-    }
-
-    /// Writes the checkpoint of a log that is synced to its end.
-    fn write_final_checkpoint(&mut self) -> Result<Checkpoint, CloseError> {
-        let context = self.job_context();
-        if self.maintenance.directory == DirectoryState::StaleManifest {
-            self.manifest
-                .store(&*context.disk, &context.dir)
-                .map_err(|source| CloseError::Io { operation: "replacing the manifest", source })?;
-        }
-        let work = self.checkpoint_work(false);
-        let checkpoint = work.checkpoint;
-        Job::maintenance(context, MaintenanceWork::Checkpoint(work)).run().into_result()?;
-        Ok(checkpoint)
-    }
-
-    fn next_sync(&mut self) -> Option<SyncWork> {
+    pub(super) fn next_sync(&mut self) -> Option<SyncWork> {
         let journaled_bytes = self.journaling.journaled_bytes();
         if self.flush.is_running || self.flush.unsynced_bytes + journaled_bytes == 0 {
             return None;
@@ -554,7 +502,7 @@ impl Log {
     }
 
     /// Builds a checkpoint job. `is_behind` forces that flag, for frames that wait to be appended.
-    fn checkpoint_work(&mut self, is_behind: bool) -> CheckpointWork {
+    pub(super) fn checkpoint_work(&mut self, is_behind: bool) -> CheckpointWork {
         let checkpoint = Checkpoint {
             high_watermark: self.high_watermark(),
             is_synced: self.options.is_synced && self.durable.next_offset >= self.acked_unsynced_to,
@@ -671,7 +619,9 @@ impl Log {
         self.removals.on_job_done(result.is_ok());
         let effects = match result {
             Ok(done) => {
-                self.maintenance.directory.leave(DirectoryState::MarkedClean);
+                if !matches!(done, MaintenanceDone::CutNothing) {
+                    self.maintenance.directory.leave(DirectoryState::MarkedClean);
+                }
                 self.on_maintenance_done(done)
             }
             Err(failure) => self.on_maintenance_failed(failure),

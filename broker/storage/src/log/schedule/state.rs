@@ -18,6 +18,8 @@ pub(crate) struct Maintenance {
     pub(crate) directory: DirectoryState,
     pub(crate) allocation: Allocation,
     pub(crate) checkpoint: StoredCheckpoint,
+    /// A leader epoch has started without a checkpoint, so a close must write one.
+    pub(crate) has_postponed_epoch: bool,
     /// The synced end in the last marker that a job was started for.
     pub(crate) marked_end: Offset,
     /// The segment that was active when the manifest was marked as transactional, until the first such frame is written.

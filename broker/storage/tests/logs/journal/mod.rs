@@ -1,5 +1,6 @@
 //! Several logs that share a journal on a simulated disk.
 
+mod barrier;
 mod cases;
 mod erasure;
 mod loss;
