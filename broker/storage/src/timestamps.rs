@@ -14,7 +14,6 @@
 //!
 //! The file also keeps the highest timestamp that retention has deleted. It is only a cache. See `FORMAT.md`.
 
-use std::io;
 use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
@@ -28,7 +27,7 @@ use crate::checkpoint::Checkpoint;
 use crate::disk::Disk;
 use crate::segment::Segment;
 use crate::shared::SharedLog;
-use crate::small_file::{self, Format};
+use crate::small_file::{self, Format, SmallFile};
 
 pub(crate) const FILE_NAME: &str = "timestamps";
 /// The bound of records whose timestamps are unknown.
@@ -221,8 +220,8 @@ fn encode_spans(segments: &[Arc<Segment>], durable: &Checkpoint, body: &mut Vec<
     body.put_slice(&durable.chain.0[..CHAIN_PREFIX_LEN]);
 }
 
-pub(crate) fn store(disk: &dyn Disk, dir: &Path, body: &[u8]) -> io::Result<()> {
-    small_file::replace(disk, dir, FILE_NAME, FORMAT, body)
+pub(crate) fn to_file(body: &[u8]) -> SmallFile {
+    SmallFile::new(FILE_NAME, FORMAT, body)
 }
 
 /// Returns the highest timestamp in the deleted segments of a log whose first segment starts at `base_offset`, if its files have it.
