@@ -159,12 +159,14 @@ fn merged_and_compacted_segments_keep_the_bounds() {
     let mut log = filled_log(&SimDisk::new(1), 1 << 20, Compression::None);
     let (segments, bytes) = (log.reader().segment_count(), log.reader().size_bytes());
     let merge = MergeSettings { segments_min: 0, segment_bytes_max: 4 << 20, growth: 2, precision: 0 };
-    log.merge(Timestamp(1000), &merge);
-    log.run_jobs(SYNC);
+    for _ in 0..3 {
+        log.merge(Timestamp(1000), &merge);
+        log.run_jobs(SYNC);
+    }
     assert!(log.reader().segment_count() < segments);
     check_bounds(&log, END, 0);
 
-    for now in [2000, 3000] {
+    for now in [2000, 3000, 4000, 5000] {
         log.compact(Timestamp(now), &CompactionSettings { lag_ms_max: Some(1), ..Default::default() });
         log.run_jobs(SYNC);
     }
