@@ -318,7 +318,9 @@ impl Log {
         if let Some(files) = self.aside.take_replaced(self.durable.next_offset) {
             return Some(MaintenanceWork::DeleteAside(files));
         }
-        let wanted = self.maintenance.due.space.take();
+        // `request_allocation` can ask for a roll at any time, and a sync writes deferred frames only to the active segment.
+        let has_deferred_frames = self.flush.deferred.is_some();
+        let wanted = self.maintenance.due.space.take_if(|_| !has_deferred_frames);
         self.maintenance.allocation.is_for_append = wanted.is_some();
         if let Some(wanted) = wanted {
             return Some(match wanted {
