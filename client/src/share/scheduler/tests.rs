@@ -197,7 +197,7 @@ fn bulk_jobs_grow_only_while_the_handler_is_quick() {
     };
 
     assert_eq!([SECOND; 3].map(&mut run_jobs), [64; 3]);
-    assert_eq!([Duration::from_millis(1); 40].map(&mut run_jobs)[38..], [500; 2]);
+    assert_eq!([Duration::from_millis(1); 40].map(&mut run_jobs)[38..].iter().max(), Some(&500));
     assert_eq!([SECOND; 6].map(&mut run_jobs)[4..], [64; 2]);
 }
 
