@@ -162,8 +162,8 @@ fn add(spans: &mut Vec<Span>, span: Span, bytes_min: u64) {
     }
 }
 
-/// Returns the body of the log's file, with the spans up to `durable`. It is empty if the log has nothing worth storing.
-pub(crate) fn encode(log: &SharedLog, durable: &Checkpoint) -> Vec<u8> {
+/// Returns the body of the log's file, with the spans up to `spans_to`, if any. It is empty if the log has nothing worth storing.
+pub(crate) fn encode(log: &SharedLog, spans_to: Option<&Checkpoint>) -> Vec<u8> {
     let deleted = log.deleted_times();
     let mut body = Vec::new();
     body.put_u64_le(deleted.map_or(0, |deleted| deleted.end.0));
@@ -182,7 +182,9 @@ pub(crate) fn encode(log: &SharedLog, durable: &Checkpoint) -> Vec<u8> {
             body.put_i64_le(lowest.0);
         }
     }
-    encode_spans(&segments, durable, &mut body);
+    if let Some(durable) = spans_to {
+        encode_spans(&segments, durable, &mut body);
+    }
     if deleted.is_none() && body.len() == HEAD_LEN { Vec::new() } else { body }
 }
 

@@ -30,7 +30,6 @@ use crate::recovery::DirectoryState;
 use crate::retention::{DeletedRange, RetentionReason};
 use crate::segment::Segment;
 use crate::suspicion::Suspicion;
-use crate::timestamps;
 
 /// The first allocation for a segment, and so the disk usage of a log with a few records (bytes).
 const FIRST_ALLOCATION_BYTES: u64 = 64 * 1024;
@@ -518,7 +517,7 @@ impl Log {
         self.maintenance.checkpoint.bytes_synced_since = 0;
         let durable = self.durable.next_offset;
         let producers = self.producers.take_if(|known| known.covers <= durable);
-        let timestamps = timestamps::encode(&self.shared, &self.durable);
+        let timestamps = self.encode_timestamps();
         let has_new_timestamps = !timestamps.is_empty() && timestamps != self.stored_timestamps;
         if has_new_timestamps {
             self.stored_timestamps.clone_from(&timestamps);
