@@ -70,7 +70,7 @@ class Traced(Quire):
     replicas = 1
 
     def command_prefix(self, number: int) -> list[str]:
-        return ["strace", "-DfqqA", "--seccomp-bpf", "--trace=fsync,fdatasync", f"--output={self.folder / 'syncs'}"]
+        return ["strace", "-DfqqA", "--seccomp-bpf", "--trace=fsync,fdatasync,syncfs", f"--output={self.folder / 'syncs'}"]
 
     def start(self) -> None:
         # A restarted broker must keep the address that is in the profile.
@@ -82,7 +82,8 @@ class Traced(Quire):
         self.process = self.start_broker(1, "--data", self.folder / "data", "--listen", self.native, "--no-admin")
 
     def syncs(self) -> int:
-        return (self.folder / "syncs").read_text().count("sync(")
+        calls = (self.folder / "syncs").read_text()
+        return calls.count("sync(") + calls.count("syncfs(")
 
     def settled_syncs(self) -> int:
         """Returns the count once it has stopped rising."""

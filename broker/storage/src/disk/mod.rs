@@ -136,7 +136,7 @@ pub trait DiskFile: Debug + Send + Sync {
     fn write_at(&self, position: u64, slices: &[IoSlice<'_>]) -> io::Result<()>;
 
     /// Like [`DiskFile::write_at`], but waits for the disk and leaves the page cache out, where the file system allows that. No other
-    /// write to the file may run meanwhile.
+    /// write to these blocks may run meanwhile.
     fn write_uncached(&self, position: u64, slices: &[IoSlice<'_>]) -> io::Result<()> {
         self.write_at(position, slices)
     }

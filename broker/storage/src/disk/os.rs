@@ -24,8 +24,9 @@ const FILE_MODE: u32 = 0o600;
 const IO_SLICES_MAX: usize = 1024;
 /// Zeros written at once where the file system cannot allocate (bytes).
 const ZEROS_LEN: usize = 64 * 1024;
-/// A barrier waits for the unsynced bytes of all programs, so there is none above this many. A slow cloud volume writes them in 2 s.
-const BARRIER_BACKLOG_BYTES_MAX: u64 = 256 * 1024 * 1024;
+/// A barrier waits for the unsynced bytes of all programs, so there is none above this many. A slow cloud volume writes them in 0.5 s,
+/// so a group's barriers together stay well below the time after which a disk counts as hung.
+const BARRIER_BACKLOG_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
 thread_local! {
     static SYNC_COUNT: Cell<u64> = const { Cell::new(0) };

@@ -112,6 +112,22 @@ fn a_truncation_waits_for_deferred_frames() {
 }
 
 #[test]
+fn a_segment_is_not_sealed_before_its_deferred_frames_are_written() {
+    let leader = leader_log(&LENS);
+    let mut follower = follower_with_deferred_frames(2, &leader);
+    let sync = next_job(&mut follower.log, NO_SYNC, JobKind::Sync);
+    // The reserve does not fit into the segment.
+    follower.log.request_allocation();
+    follower.log.run_jobs(NO_SYNC);
+    assert_eq!(follower.log.reader().segment_count(), 1);
+
+    follower.log.complete(sync.run());
+    follower.log.run_jobs(NO_SYNC);
+    assert_eq!(follower.log.reader().segment_count(), 2);
+    follower.check();
+}
+
+#[test]
 fn logs_with_readers_or_without_syncs_use_the_page_cache() {
     let leader = leader_log(&LENS);
     let cases = [
