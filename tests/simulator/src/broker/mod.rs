@@ -332,7 +332,7 @@ impl Broker {
             // Small, so that key indexes write and merge files.
             key_index_run_entries: 16,
             // Half of the brokers leave most appends to their syncs, as real ones do with large appends.
-            direct_bytes_min: if self.directory % 2 == 0 { 200 } else { u64::MAX },
+            direct_bytes_min: if self.directory.is_multiple_of(2) { 200 } else { u64::MAX },
             producer_hold: Duration::from_millis(500),
             linger_max: Duration::from_millis(if self.lingers { 50 } else { 0 }),
             idle_checkpoint_pause: Duration::from_millis(if self.lingers { 50 } else { 0 }),
