@@ -71,7 +71,8 @@ fn a_renamed_topic_has_its_new_name_in_log_lines_and_on_disk() {
     dev.create_topic("old", "2");
     dev.home.stdout(&["topic", "delete", "old"]);
     dev.home.stdout(&["topic", "undelete", "old", "--as", "new"]);
-    dev.home.run_with_stdin(&["produce", "new", "--partition", "1"], crate::support::numbered(0..2000));
+    // A record of this size bypasses the journal, which would restore it.
+    dev.home.run_with_stdin(&["produce", "new", "--partition", "1"], "x".repeat(200_000) + "\n");
 
     let segment = std::fs::File::options().write(true).open(segment_file(&partition_dir(data.path())));
     std::os::unix::fs::FileExt::write_all_at(&segment.expect("it is there"), b"damage", 150)

@@ -222,7 +222,7 @@ fn copied_records_keep_their_age_if_the_replica_leads_before_its_next_check() {
 
 #[test]
 fn a_follower_stores_the_lowest_timestamp_that_its_leader_announces() {
-    let mut follower = Follower::start(TopicConfig::default());
+    let mut follower = Follower::start(throttled_config());
     let frames = leader_frames(1);
     let (slot, length, lowest_timestamp) = (follower.slot, frames[0].len() as u32, Some(Timestamp(-7)));
     let (high_watermark, log_start) = (Offset::ZERO, Offset::ZERO);
