@@ -190,7 +190,9 @@ fn file_access_goes_through_the_disk_trait() {
     let storage: Vec<_> = shipped_files("broker/storage/src/")
         .into_iter()
         .filter(|file| {
-            !["/disk/os.rs", "/disk/system.rs", "/mmap.rs"].iter().any(|name| file.path.ends_with(name))
+            !["/disk/os.rs", "/disk/direct.rs", "/disk/system.rs", "/mmap.rs"]
+                .iter()
+                .any(|name| file.path.ends_with(name))
         })
         .collect();
     assert_none("storage reaches files through trait Disk", violating_lines(&storage, is_file_access));
