@@ -64,7 +64,12 @@ impl LossyDisk {
         File::create_new(&image)?.set_len(bytes)?;
         // Inode tables are written at once: a thread that writes them later would meet the full device before the test.
         let lazy = ["-E", "lazy_itable_init=0,lazy_journal_init=0,nodiscard"];
-        run_command(Command::new("mkfs.ext4").args(["-q", "-F"]).args(lazy).args(options).arg(&image))?;
+        let mut format = Command::new("mkfs.ext4");
+        if device_bytes < bytes {
+            // The tables would otherwise be holes in the image, and ext4 reports a failed write of an inode as EIO, not as a lack of space.
+            format.env("UNIX_IO_NOZEROOUT", "1");
+        }
+        run_command(format.args(["-q", "-F"]).args(lazy).args(options).arg(&image))?;
         let mut disk =
             LossyDisk { mount: None, point, image, filler: memory.join("filler"), _memory: device };
         disk.mount()?;
