@@ -6,7 +6,6 @@
 //! A turn ends after [`limits::VALIDATION_TURN_BYTES`] of records. A larger batch (decompressed) restarts
 //! under a separate budget, so ordinary batches never wait for it. The caller waits, which keeps batch order.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 
 use quire_base::budget::{Account, Budget, Reservation};
@@ -43,9 +42,12 @@ pub struct UnvalidatedBatch {
 
 /// The batches of one call, in order.
 struct ValidationQueue {
-    done: Vec<Result<Batch, ValidationError>>,
-    waiting: VecDeque<UnvalidatedBatch>,
-    /// Whether the first waiting batch did not fit into an ordinary turn.
+    batches: Vec<UnvalidatedBatch>,
+    /// How many batches are checked.
+    done: usize,
+    /// The position and the error of each invalid batch.
+    errors: Vec<(usize, ValidationError)>,
+    /// Whether the next batch did not fit into an ordinary turn.
     is_next_large: bool,
 }
 
@@ -63,22 +65,46 @@ impl ValidationPool {
 }
 
 impl Validator {
-    /// Checks and repairs each batch's records, and returns the results in order. Fails on shutdown.
-    pub async fn validate(
+    /// Checks and repairs the records of each batch in place. Returns the position and the error of each invalid batch, in order.
+    /// Fails on shutdown.
+    pub async fn validate<T>(
         &self,
-        batches: Vec<UnvalidatedBatch>,
-    ) -> Result<Vec<Result<Batch, ValidationError>>, RequestError> {
-        let is_inline = batches.iter().all(|one| one.batch.header.compression == Compression::None)
-            && batches.iter().map(|one| one.batch.bytes.len()).sum::<usize>()
-                <= limits::VALIDATION_INLINE_BYTES_MAX;
-        if is_inline {
-            // `collect` would shrink the buffer of `batches`, which costs more than a new one.
-            let mut done = Vec::with_capacity(batches.len());
-            done.extend(batches.into_iter().map(|mut one| one.validate(0).map(|_| one.batch)));
-            return Ok(done);
+        batches: &mut Vec<(T, UnvalidatedBatch)>,
+    ) -> Result<Vec<(usize, ValidationError)>, RequestError> {
+        if is_inline(batches.iter().map(|(_, batch)| batch)) {
+            let mut errors = Vec::new();
+            for (at, (_, batch)) in batches.iter_mut().enumerate() {
+                if let Err(error) = batch.validate(0) {
+                    errors.push((at, error));
+                }
+            }
+            return Ok(errors);
         }
-        let mut work = ValidationQueue { done: Vec::new(), waiting: batches.into(), is_next_large: false };
-        while !work.waiting.is_empty() {
+
+        // Only the batches go to another thread, because their companions may borrow from the connection.
+        let (companions, alone): (Vec<T>, Vec<UnvalidatedBatch>) = batches.drain(..).unzip();
+        let work = self.validate_in_turns(ValidationQueue::new(alone)).await?;
+        batches.extend(companions.into_iter().zip(work.batches));
+        Ok(work.errors)
+    }
+
+    /// Checks and repairs the records of one batch. The outer error is a shutdown.
+    pub async fn validate_one(
+        &self,
+        mut batch: UnvalidatedBatch,
+    ) -> Result<Result<Batch, ValidationError>, RequestError> {
+        if is_inline([&batch]) {
+            return Ok(batch.validate(0).map(|_| batch.batch));
+        }
+        let mut work = self.validate_in_turns(ValidationQueue::new(vec![batch])).await?;
+        Ok(match work.errors.pop() {
+            Some((_, error)) => Err(error),
+            None => Ok(work.batches.remove(0).batch),
+        })
+    }
+
+    async fn validate_in_turns(&self, mut work: ValidationQueue) -> Result<ValidationQueue, RequestError> {
+        while work.done < work.batches.len() {
             let turn = self.acquire_turn(work.is_next_large).await;
             let worked = tokio::task::spawn_blocking(move || {
                 // The thread holds the turn, because it continues if the client disconnects.
@@ -90,7 +116,7 @@ impl Validator {
                 .await
                 .map_err(|_| RequestError::new(ErrorCode::Internal, "checking records was interrupted"))?;
         }
-        Ok(work.done)
+        Ok(work)
     }
 
     async fn acquire_turn(&self, is_large: bool) -> Reservation {
@@ -99,6 +125,18 @@ impl Validator {
             false => self.threads.reserve(1).await,
         }
     }
+}
+
+/// Whether the batches are cheap enough for the network thread.
+fn is_inline<'a>(batches: impl IntoIterator<Item = &'a UnvalidatedBatch>) -> bool {
+    let mut bytes = 0;
+    for UnvalidatedBatch { batch, .. } in batches {
+        bytes += batch.bytes.len();
+        if batch.header.compression != Compression::None || bytes > limits::VALIDATION_INLINE_BYTES_MAX {
+            return false;
+        }
+    }
+    true
 }
 
 impl UnvalidatedBatch {
@@ -110,6 +148,10 @@ impl UnvalidatedBatch {
 }
 
 impl ValidationQueue {
+    fn new(batches: Vec<UnvalidatedBatch>) -> ValidationQueue {
+        ValidationQueue { batches, done: 0, errors: Vec::new(), is_next_large: false }
+    }
+
     /// Checks one large batch, or ordinary ones until the turn is used up.
     fn run_turn(&mut self) {
         let is_large = std::mem::take(&mut self.is_next_large);
@@ -117,11 +159,10 @@ impl ValidationQueue {
             if is_large { limits::BATCH_DECOMPRESSED_BYTES_MAX } else { limits::VALIDATION_TURN_BYTES };
         let mut used = 0;
         while used < limits::VALIDATION_TURN_BYTES
-            && let Some(mut next) = self.waiting.pop_front()
+            && let Some(next) = self.batches.get_mut(self.done)
         {
             let validated = next.validate(bytes_max);
             if !is_large && validated.as_ref().is_err_and(ValidationError::is_too_large) {
-                self.waiting.push_front(next);
                 self.is_next_large = true;
                 return;
             }
@@ -130,7 +171,10 @@ impl ValidationQueue {
                 // Charge the maximum, because a rejected batch may have used all the work allowed per turn.
                 _ => bytes_max,
             };
-            self.done.push(validated.map(|_| next.batch));
+            if let Err(error) = validated {
+                self.errors.push((self.done, error));
+            }
+            self.done += 1;
         }
     }
 }
@@ -160,43 +204,46 @@ mod tests {
         }
     }
 
-    fn queue_of(batches: impl IntoIterator<Item = UnvalidatedBatch>) -> ValidationQueue {
-        ValidationQueue { done: Vec::new(), waiting: batches.into_iter().collect(), is_next_large: false }
-    }
-
     fn is_ready(future: impl Future) -> bool {
         future.now_or_never().is_some()
     }
 
     #[test]
     fn a_turn_ends_after_its_bytes_and_before_a_large_batch() {
-        let mut work = queue_of([9, 9, 1, 17, 1].map(|count| test_batch(Compression::Lz4, count, MIB)));
+        let batches = [9, 9, 1, 17, 1].map(|count| test_batch(Compression::Lz4, count, MIB));
+        let mut work = ValidationQueue::new(batches.into());
         let mut turn = || {
             work.run_turn();
-            (work.done.len(), work.is_next_large)
+            (work.done, work.is_next_large)
         };
         assert_eq!([turn(), turn(), turn(), turn()], [(2, false), (3, true), (4, false), (5, false)]);
-        assert!(work.done.iter().all(Result::is_ok));
+        assert!(work.errors.is_empty());
     }
 
     #[tokio::test]
     async fn results_are_in_the_order_of_the_batches() {
-        let keyless = UnvalidatedBatch { needs_keys: true, ..test_batch(Compression::Gzip, 2, 1) };
-        let batches =
-            vec![test_batch(Compression::Lz4, 17, MIB), keyless, test_batch(Compression::None, 3, 1)];
-        let done = ValidationPool::new(2).create_validator("a").validate(batches).await.expect("it runs");
-        let counts: Vec<_> =
-            done.into_iter().map(|done| done.ok().map(|batch| batch.header.record_count)).collect();
-        assert_eq!(counts, [Some(17), None, Some(3)]);
+        for (compression, len) in [(Compression::Lz4, MIB), (Compression::None, 1)] {
+            let keyless = UnvalidatedBatch { needs_keys: true, ..test_batch(compression, 2, 1) };
+            let mut batches = vec![
+                ('a', test_batch(compression, 17, len)),
+                ('b', keyless),
+                ('c', test_batch(Compression::None, 3, 1)),
+            ];
+            let errors =
+                ValidationPool::new(2).create_validator("a").validate(&mut batches).await.expect("it runs");
+            assert!(matches!(errors[..], [(1, ValidationError::Keyless(_))]), "{errors:?}");
+            let counts = batches.iter().map(|(name, one)| (*name, one.batch.header.record_count));
+            assert_eq!(Vec::from_iter(counts), [('a', 17), ('b', 2), ('c', 3)]);
+        }
     }
 
     #[tokio::test]
     async fn only_a_few_uncompressed_batches_are_checked_without_a_turn() {
         let validator = ValidationPool::new(2).create_validator("a");
         let _turn = validator.acquire_turn(false).await;
-        assert!(is_ready(validator.validate(vec![test_batch(Compression::None, 1, MIB)])));
-        assert!(!is_ready(validator.validate(vec![test_batch(Compression::None, 3, MIB)])));
-        assert!(!is_ready(validator.validate(vec![test_batch(Compression::Snappy, 1, 1)])));
+        assert!(is_ready(validator.validate_one(test_batch(Compression::None, 1, MIB))));
+        assert!(!is_ready(validator.validate_one(test_batch(Compression::None, 3, MIB))));
+        assert!(!is_ready(validator.validate_one(test_batch(Compression::Snappy, 1, 1))));
     }
 
     #[tokio::test]

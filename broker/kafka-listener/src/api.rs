@@ -297,8 +297,7 @@ pub(super) struct EncodedResponse<'a> {
 impl EncodedResponse<'_> {
     /// Writes the length into the first four bytes.
     pub(super) fn of(mut bytes: BytesMut) -> Self {
-        let length = (bytes.len() - 4) as i32;
-        bytes[..4].copy_from_slice(&length.to_be_bytes());
+        set_response_length(&mut bytes);
         EncodedResponse {
             pieces: vec![bytes.freeze()],
             errors: ErrorCodes::default(),
@@ -306,6 +305,12 @@ impl EncodedResponse<'_> {
             control: None,
         }
     }
+}
+
+/// Fills the field that [`RequestHeader::start_response`] has reserved.
+pub(super) fn set_response_length(response: &mut [u8]) {
+    let length = (response.len() - 4) as i32;
+    response[..4].copy_from_slice(&length.to_be_bytes());
 }
 
 pub(super) fn validated_body(request: &mut Request) -> Result<BytesMut, CloseReason> {

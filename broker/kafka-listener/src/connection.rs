@@ -1,26 +1,24 @@
 //! One connection: reads requests, and writes responses in request order.
 //!
 //! ```text
-//! read:   length ─► limit ─► memory ─► frame ─► header ─► schema ─► decode ─► start ─┐
+//! read:   length ─► limit ─► memory ─► frame ─► header ─► check ─► decode ─► start ──┐
 //! write:  socket ◄── responses, in request order ◄────────────────── done ◄──────────┘
 //! ```
 //! Produce requests are pipelined: each is queued at its shards before the next one is read, so that one
 //! connection keeps group commit busy. Any other request starts once all earlier ones have their responses.
 //! So does a streamed Produce request, because the connection writes nothing while that arrives.
 
-use std::collections::VecDeque;
-use std::future::{Future, pending};
+use std::future::poll_fn;
 use std::io::{self, IoSlice};
-use std::pin::{Pin, pin};
+use std::pin::pin;
 use std::time::Duration;
 
-use bytes::{Buf, Bytes};
+use bytes::Buf;
 use futures_util::FutureExt;
 use quire_base::budget::{Account, StallDetector};
 use quire_handlers::producer_ids::is_producer;
-use quire_node::slots::{BusyGuard, Slot};
+use quire_node::slots::Slot;
 use quire_protocol::limits;
-use quire_services::metrics::{KafkaApiMetrics, Metrics};
 use quire_transport::PollOnWake;
 use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::{Instant, sleep, timeout};
@@ -30,32 +28,15 @@ use super::client::Client;
 use super::frames::{CloseReason, Request, RequestMemory, RequestReader};
 use super::handshake::Stream;
 use super::idle::IdlePolicy;
+use super::in_flight::{InFlight, PipelineAdmission, RequestMeter, Responses};
 use super::oauthbearer::TokenSession;
 use super::throttle::ConnectionQuotas;
 use super::{produce, sasl};
 
 /// The maximum number of buffers in one vectored write, within the kernel's limit.
 const WRITE_BUFFERS_MAX: usize = 256;
-/// A connection starts no request with this many bytes in flight: more would cost memory and sync no faster.
-const IN_FLIGHT_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// How often a connection that may not be reading checks whether the kernel has closed its socket.
 const SOCKET_CHECK_INTERVAL: Duration = Duration::from_secs(5);
-
-/// Yields `None` if the request has no response (`acks=0`).
-type PendingResponse<'a> =
-    Pin<Box<dyn Future<Output = Result<Option<EncodedResponse<'a>>, CloseReason>> + Send + 'a>>;
-
-/// A request whose response is pending.
-struct InFlightRequest<'a> {
-    is_produce: bool,
-    len: usize,
-    response: PendingResponse<'a>,
-    totals: &'a Metrics,
-    metrics: &'a KafkaApiMetrics,
-    at: Instant,
-    /// `None` for ApiVersions and Metadata, which idle clients send too.
-    _work: Option<BusyGuard>,
-}
 
 /// Serves a client until it disconnects, or the broker stops.
 pub(super) async fn serve(
@@ -79,162 +60,108 @@ async fn serve_requests(
     session: Option<&TokenSession>,
     mut requests: RequestReader<'_>,
 ) -> Result<(), CloseReason> {
-    let mut queue = VecDeque::new();
+    let mut in_flight = InFlight::default();
     let mut waiting: Option<Request> = None;
-    let stopping = &client.caller.context.stopping;
-    // These outlive a request, because registering a waiter or a timer takes a lock that all connections share.
-    let stopped = pin!(async { stopping.clone().wait_for_stop().await });
-    let mut stopped = PollOnWake::new(stopped);
-    let mut idle_check = pin!(sleep(Duration::ZERO));
-    let mut last = Instant::now();
     let mut idle_policy = IdlePolicy::Normal;
     let mut quotas = ConnectionQuotas::new(client);
-    let mut socket_check = pin!(sleep(SOCKET_CHECK_INTERVAL));
+    let mut active_at = Instant::now();
+    let mut socket_check_at = active_at + SOCKET_CHECK_INTERVAL;
     let accounts = [&client.caller.produce, &client.caller.cold_read, &client.requests, &client.responses];
+
+    // These outlive a request, because registering a waiter or a timer takes a lock that all connections share.
+    let stopping = &client.caller.context.stopping;
+    let stopped = pin!(async { stopping.clone().wait_for_stop().await });
+    let mut stopped = PollOnWake::new(stopped);
+    let mut timer = pin!(sleep(limits::KAFKA_IDLE_TIME_MAX));
     loop {
         if let Some(session) = session
             && let Some(handshake) =
-                waiting.take_if(|request| request.api.key == api::SASL_HANDSHAKE && queue.is_empty())
+                waiting.take_if(|request| request.api.key == api::SASL_HANDSHAKE && in_flight.is_empty())
         {
             // `requests` never reads ahead, so the exchange can use the stream. Boxed, to keep the future of an idle connection small.
             Box::pin(sasl::reauthenticate(stream, client, session, handshake)).await?;
             tracing::debug!(address = %client.address, "Kafka client re-authenticated");
         }
-        if let Some(request) =
-            waiting.take_if(|request| PipelineAdmission::behind_queue(&queue).admits(request))
-        {
+        if let Some(request) = waiting.take_if(|request| in_flight.admission().admits(request)) {
             client.fetch_interrupt.set(false);
             idle_policy = idle_policy.after_request(request.api.key, request.version);
             let mut throttle_time = quotas.start_request(client, &request)?;
-            let is_produce = request.api.key == api::PRODUCE;
-            let metrics = &client.listener.metrics[&request.api.key];
-            let at = Instant::now();
-            let len = request.body_len();
-            let totals = &client.caller.context.metrics;
-            metrics.received_bytes.increment(request.body.len() as u64);
-            let work =
-                (![api::API_VERSIONS, api::METADATA].contains(&request.api.key)).then(|| slot.mark_busy());
-            let response: PendingResponse<'_> = match is_produce {
-                true => {
-                    // The rest of a long request counts only as far as it arrives.
-                    let unread = request.unread as u64;
-                    let mut rest = (&mut *stream).take(unread);
-                    let pending = produce::start_produce(client, request, &mut rest).await;
-                    if let arrived @ 1.. = unread - rest.limit() {
-                        metrics.received_bytes.increment(arrived);
-                        throttle_time = quotas.charge_produce(arrived as usize);
-                    }
-                    Box::pin(
-                        pending
-                            .inspect_err(|_| totals.count_kafka_response(metrics.name, None))?
-                            .respond(throttle_time),
-                    )
+            let now = Instant::now();
+            let meter = RequestMeter::start(client, slot, &request, now);
+            if request.api.key == api::PRODUCE {
+                // The rest of a long request counts only as far as it arrives.
+                let unread = request.unread;
+                let mut rest = (&mut *stream).take(unread as u64);
+                let started = produce::start_produce(client, request, &mut rest, now).await;
+                if let arrived @ 1.. = unread - rest.limit() as usize {
+                    meter.count_received(arrived);
+                    throttle_time = quotas.charge_produce(arrived);
                 }
-                false => Box::pin(async move { api::respond(client, request).await.map(Some) }),
-            };
-            queue.push_back(InFlightRequest { is_produce, len, response, totals, metrics, at, _work: work });
+                let mut pending = started.inspect_err(|_| meter.count_failed_start())?;
+                pending.throttle_time = throttle_time;
+                in_flight.push_produce(pending, meter);
+            } else {
+                in_flight.push_other(Box::pin(api::respond(client, request)), meter);
+            }
         }
-        let is_idle = queue.is_empty() && waiting.is_none();
-        if is_idle && stopping.is_requested() {
+
+        let is_idle = in_flight.is_empty() && waiting.is_none();
+        let is_stopping = stopping.is_requested();
+        if is_idle && is_stopping {
             return Ok(());
         }
-        let admission = PipelineAdmission::behind_queue(&queue);
+        let admission = in_flight.admission();
         let is_muted = quotas.is_muted();
         let can_start = |api: &Api| {
             // A long-polling fetch would delay this request.
             client.fetch_interrupt.set(admission != PipelineAdmission::Any && api.key != api::FETCH);
             admission.admits_api(api) && !(is_muted && api.key == api::PRODUCE)
         };
-        if is_idle {
-            idle_check.as_mut().reset(last + idle_policy.idle_time_max());
-        }
-        tokio::select! {
-            response = next_response(&mut queue) => {
-                write_ready_responses(stream, response?, &mut queue, &accounts).await?;
-                last = Instant::now();
+
+        // One timer serves all deadlines. It may fire early, so that a busy connection rarely resets it.
+        let idle_due = is_idle.then(|| active_at + idle_policy.idle_time_max());
+        let socket_due = (!is_idle || is_muted).then_some(socket_check_at);
+        for due in [idle_due.or_else(|| in_flight.deadline()), socket_due].into_iter().flatten() {
+            if due < timer.deadline() {
+                timer.as_mut().reset(due);
             }
-            request = requests.next(stream, can_start), if waiting.is_none() && !stopping.is_requested() => {
+        }
+
+        // No branch starves a later one: the pipeline has a limit, and the timer matters only while the connection waits.
+        tokio::select! {
+            biased;
+            responses = poll_fn(|context| in_flight.poll_responses(context)) => {
+                match responses {
+                    Responses::Produce(bytes, outcome) => write_all(stream, &mut [bytes], &accounts).await.and(outcome)?,
+                    Responses::Other(response) => write_response(stream, response?, &accounts).await?,
+                }
+                active_at = Instant::now();
+            }
+            request = requests.next(stream, can_start), if waiting.is_none() && !is_stopping => {
                 let request = request?;
                 can_start(request.api);
                 waiting = Some(request);
             }
-            () = quotas.wait_until_unmuted(), if is_muted => last = Instant::now(),
+            () = quotas.wait_until_unmuted(), if is_muted => active_at = Instant::now(),
             () = &mut stopped, if is_idle => return Ok(()),
-            () = &mut socket_check, if !is_idle || is_muted => {
-                stream.socket().peer_addr()?;
-                socket_check.as_mut().reset(Instant::now() + SOCKET_CHECK_INTERVAL);
-            }
-            // This includes a muted connection, because its unread request hides that the client has disconnected.
-            () = &mut idle_check, if is_idle => {
-                if is_muted || !requests.is_receiving() {
-                    return Ok(());
+            () = &mut timer => {
+                let now = Instant::now();
+                timer.as_mut().reset(now + limits::KAFKA_IDLE_TIME_MAX);
+                in_flight.time_out(now);
+                if socket_due.is_some_and(|due| due <= now) {
+                    stream.socket().peer_addr()?;
+                    socket_check_at = now + SOCKET_CHECK_INTERVAL;
                 }
-                last = Instant::now();
+                if idle_due.is_some_and(|due| due <= now) {
+                    // This includes a muted connection, because its unread request hides that the client has disconnected.
+                    if is_muted || !requests.is_receiving() {
+                        return Ok(());
+                    }
+                    active_at = now;
+                }
             }
         }
     }
-}
-
-/// Which requests can start behind those in flight.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum PipelineAdmission {
-    Any,
-    Produce,
-    None,
-}
-
-impl PipelineAdmission {
-    fn behind_queue(queue: &VecDeque<InFlightRequest<'_>>) -> PipelineAdmission {
-        let Some(first) = queue.front() else { return PipelineAdmission::Any };
-        let overlaps = first.is_produce
-            && queue.len() < limits::PRODUCE_WINDOW_BATCHES as usize
-            && queue.iter().map(|one| one.len).sum::<usize>() < IN_FLIGHT_BYTES_MAX;
-        if overlaps { PipelineAdmission::Produce } else { PipelineAdmission::None }
-    }
-
-    fn admits(self, request: &Request) -> bool {
-        if request.is_streamed() { self == PipelineAdmission::Any } else { self.admits_api(request.api) }
-    }
-
-    fn admits_api(self, api: &Api) -> bool {
-        self == PipelineAdmission::Any || (self == PipelineAdmission::Produce && api.key == api::PRODUCE)
-    }
-}
-
-/// Waits for the oldest request's response and removes the request. Cancel-safe.
-async fn next_response<'a>(
-    queue: &mut VecDeque<InFlightRequest<'a>>,
-) -> Result<Option<EncodedResponse<'a>>, CloseReason> {
-    let Some(oldest) = queue.front_mut() else { return pending().await };
-    let response = (&mut oldest.response).await;
-    oldest.metrics.seconds.record(oldest.at.elapsed());
-    if let Ok(Some(response)) = &response {
-        oldest.metrics.sent_bytes.increment(response.pieces.iter().map(|piece| piece.len() as u64).sum());
-    }
-    let errors = response.as_ref().ok().map(|response| response.as_ref().map_or(&[][..], |it| &it.errors.0));
-    match errors {
-        Some([]) => oldest.totals.count_kafka_success(oldest.metrics),
-        errors => oldest.totals.count_kafka_response(oldest.metrics.name, errors),
-    }
-    queue.pop_front();
-    response
-}
-
-/// Writes a response with those that are ready behind it: one sync commits the records of many requests.
-async fn write_ready_responses<'a>(
-    to: &mut (impl AsyncWrite + Unpin),
-    response: Option<EncodedResponse<'a>>,
-    queue: &mut VecDeque<InFlightRequest<'a>>,
-    accounts: &[&Account],
-) -> Result<(), CloseReason> {
-    let Some(mut response) = response else { return Ok(()) };
-    let mut outcome = Ok(());
-    while outcome.is_ok()
-        && let Some(next) = next_response(queue).now_or_never()
-    {
-        outcome = next.map(|next| response.pieces.extend(next.into_iter().flat_map(|next| next.pieces)));
-    }
-    write_response(to, response, accounts).await.and(outcome)
 }
 
 /// `accounts` are all that hold memory for the connection; none is released while the client does not read.
@@ -243,42 +170,45 @@ pub(super) async fn write_response(
     response: EncodedResponse<'_>,
     accounts: &[&Account],
 ) -> Result<(), CloseReason> {
-    let EncodedResponse { pieces, cold_read: _cold_read, control: _control, errors: _ } = response;
-    write_all(to, pieces, accounts).await
+    let EncodedResponse { mut pieces, cold_read: _cold_read, control: _control, errors: _ } = response;
+    write_all(to, &mut pieces, accounts).await
 }
 
-/// Writes the buffers with vectored writes, without copying.
-async fn write_all(
+/// Writes the buffers with vectored writes, without copying. Each is freed once it is written.
+async fn write_all<B: Buf + Default>(
     to: &mut (impl AsyncWrite + Unpin),
-    pieces: Vec<Bytes>,
+    pieces: &mut [B],
     accounts: &[&Account],
 ) -> Result<(), CloseReason> {
-    let mut pace = StallDetector::new(pieces.iter().map(Bytes::len).sum());
-    let mut pieces = VecDeque::from(pieces);
-    while let Some(piece) = pieces.front() {
-        if piece.is_empty() {
-            pieces.pop_front();
-            continue;
+    let mut left: usize = pieces.iter().map(B::remaining).sum();
+    let mut pace = StallDetector::new(left);
+    let mut first = 0;
+    while left > 0 {
+        while !pieces[first].has_remaining() {
+            pieces[first] = B::default();
+            first += 1;
         }
-        let mut written = if pieces.len() == 1 {
-            run_write(&pace, accounts, to.write(piece)).await?
-        } else {
-            let slices: Vec<IoSlice<'_>> =
-                pieces.iter().take(WRITE_BUFFERS_MAX).map(|piece| IoSlice::new(piece)).collect();
-            run_write(&pace, accounts, to.write_vectored(&slices)).await?
+        let mut written = match &pieces[first..] {
+            [only] => run_write(&pace, accounts, to.write(only.chunk())).await?,
+            rest => {
+                let slices: Vec<IoSlice<'_>> =
+                    rest.iter().take(WRITE_BUFFERS_MAX).map(|piece| IoSlice::new(piece.chunk())).collect();
+                run_write(&pace, accounts, to.write_vectored(&slices)).await?
+            }
         };
-        pace.record_progress(written);
         if written == 0 {
             return Err(CloseReason::Gone);
         }
-        while let Some(piece) = pieces.front_mut() {
-            let taken = written.min(piece.len());
+
+        pace.record_progress(written);
+        left -= written;
+        for piece in &mut pieces[first..] {
+            let taken = written.min(piece.remaining());
             piece.advance(taken);
             written -= taken;
-            if !piece.is_empty() {
+            if written == 0 {
                 break;
             }
-            pieces.pop_front();
         }
     }
     run_write(&pace, accounts, to.flush()).await
@@ -311,7 +241,7 @@ mod tests {
     async fn a_response_takes_any_time_while_the_client_reads() {
         for (reads, is_written) in [(100, true), (50, false)] {
             let (mut socket, mut client) = duplex(1);
-            let writing = async move { write_all(&mut socket, vec![vec![0; 100].into()], &[]).await };
+            let writing = async move { write_all(&mut socket, &mut [&[0_u8; 100][..]], &[]).await };
             let reading = async {
                 for _ in 0..reads {
                     sleep(limits::TCP_SILENCE_MAX / 2).await;

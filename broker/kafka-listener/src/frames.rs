@@ -7,6 +7,7 @@
 //! A long Produce request is *streamed*: this file reads it up to its client id, and `produce/streamed.rs` reads the rest.
 
 use std::future::Future;
+use std::sync::Arc;
 
 use bytes::{Buf, BufMut, BytesMut};
 use quire_base::budget::{Account, Reservation, Stalled, Upload, UploadError};
@@ -14,7 +15,7 @@ use quire_handlers::throttle::sanitize_client_id;
 use quire_kafka::schema;
 use quire_protocol::limits;
 use tokio::io::{AsyncRead, AsyncReadExt};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep_until};
 
 use super::api::{self, Api};
 
@@ -30,7 +31,7 @@ pub(super) struct Request {
     pub(super) api: &'static Api,
     pub(super) version: i16,
     pub(super) correlation: i32,
-    pub(super) client_id: String,
+    pub(super) client_id: Arc<str>,
     pub(super) body: BytesMut,
     /// The memory that the request holds; `None` for a short one.
     pub(super) memory: Option<Reservation>,
@@ -99,9 +100,11 @@ pub(super) struct RequestReader<'a> {
     budget: RequestMemory<'a>,
     start: [u8; REQUEST_PREFIX_LEN],
     filled: usize,
-    /// The deadline for the first eight bytes of the current request, and for the rest of a short one.
+    /// The deadline for the first eight bytes of the current request, and for the rest of a short one. The first wait sets it.
     due: Option<Instant>,
     rest: Option<PartialRequest>,
+    /// The client id of the previous request.
+    client_id: Arc<str>,
 }
 
 /// A request whose first eight bytes have arrived.
@@ -132,12 +135,19 @@ enum RequestBody {
 
 impl<'a> RequestReader<'a> {
     pub(super) fn new(budget: RequestMemory<'a>) -> RequestReader<'a> {
-        RequestReader { budget, start: [0; REQUEST_PREFIX_LEN], filled: 0, due: None, rest: None }
+        RequestReader {
+            budget,
+            start: [0; REQUEST_PREFIX_LEN],
+            filled: 0,
+            due: None,
+            rest: None,
+            client_id: Arc::default(),
+        }
     }
 
     /// Returns whether a part of the next request has arrived.
     pub(super) fn is_receiving(&self) -> bool {
-        self.due.is_some()
+        self.filled > 0
     }
 
     /// Reads the next request. Calls `can_start` before acquiring memory for it; if that returns `false`,
@@ -147,23 +157,22 @@ impl<'a> RequestReader<'a> {
         from: &mut (impl AsyncRead + Unpin),
         can_start: impl FnOnce(&Api) -> bool,
     ) -> Result<Request, CloseReason> {
-        if self.due.is_none() {
+        if self.filled == 0 {
             self.filled = read_or_close(from.read(&mut self.start)).await?;
-            self.due = Some(Instant::now() + limits::MESSAGE_TIME_MAX);
         }
         while self.filled < REQUEST_PREFIX_LEN {
-            self.filled += read_before_deadline(self.due, from.read(&mut self.start[self.filled..])).await?;
+            self.filled +=
+                read_before_deadline(&mut self.due, from.read(&mut self.start[self.filled..])).await?;
         }
-        let request = self.receive(from, can_start).await?;
-        (self.filled, self.due) = (0, None);
-        Ok(request)
+        self.receive_rest(from, can_start).await?;
+        self.finish()
     }
 
-    async fn receive(
+    async fn receive_rest(
         &mut self,
         from: &mut (impl AsyncRead + Unpin),
         can_start: impl FnOnce(&Api) -> bool,
-    ) -> Result<Request, CloseReason> {
+    ) -> Result<(), CloseReason> {
         let rest = match &mut self.rest {
             Some(rest) => rest,
             None => self.rest.insert(start_request(&self.budget, &self.start)?),
@@ -175,35 +184,41 @@ impl<'a> RequestReader<'a> {
             rest.body = match account {
                 Some(account) => RequestBody::Arriving(Upload::new(account, *len, None)),
                 None => {
-                    self.due = Some(Instant::now() + limits::MESSAGE_TIME_MAX);
+                    self.due = None;
                     RequestBody::Streamed { header: BytesMut::new(), len: *len }
                 }
             };
         }
         match &mut rest.body {
-            RequestBody::Short { bytes, len } => fill(bytes, *len, from, self.due).await?,
+            RequestBody::Short { bytes, len } => fill(bytes, *len, from, &mut self.due).await?,
             RequestBody::Streamed { header, .. } => {
-                fill(header, HEADER_START_LEN, from, self.due).await?;
+                fill(header, HEADER_START_LEN, from, &mut self.due).await?;
                 let client_id_len = (&header[size_of::<i32>()..]).get_i16().max(0) as usize;
-                fill(header, HEADER_START_LEN + client_id_len, from, self.due).await?;
+                fill(header, HEADER_START_LEN + client_id_len, from, &mut self.due).await?;
             }
             RequestBody::Arriving(upload) => upload.receive(from).await?,
             RequestBody::Announced { .. } => {}
         }
+        Ok(())
+    }
+
+    fn finish(&mut self) -> Result<Request, CloseReason> {
+        self.filled = 0;
+        self.due = None;
         match self.rest.take() {
             Some(PartialRequest { api, version, body: RequestBody::Short { bytes, .. } }) => {
-                parse_header(api, version, bytes, None)
+                parse_header(api, version, bytes, None, &mut self.client_id)
             }
             Some(PartialRequest { api, version, body: RequestBody::Arriving(upload) }) => {
                 let (bytes, memory) = upload.finish();
-                parse_header(api, version, bytes, Some(memory))
+                parse_header(api, version, bytes, Some(memory), &mut self.client_id)
             }
             Some(PartialRequest { api, version, body: RequestBody::Streamed { header, len } }) => {
                 Ok(Request {
                     api,
                     version,
                     correlation: (&header[..]).get_i32(),
-                    client_id: sanitize_client_id(&header[HEADER_START_LEN..]),
+                    client_id: sanitize_client_id(&header[HEADER_START_LEN..]).into(),
                     body: BytesMut::new(),
                     memory: None,
                     unread: len - header.len(),
@@ -219,7 +234,7 @@ async fn fill(
     bytes: &mut BytesMut,
     len: usize,
     from: &mut (impl AsyncRead + Unpin),
-    due: Option<Instant>,
+    due: &mut Option<Instant>,
 ) -> Result<(), CloseReason> {
     while bytes.len() < len {
         let missing = len - bytes.len();
@@ -229,11 +244,18 @@ async fn fill(
 }
 
 async fn read_before_deadline(
-    due: Option<Instant>,
+    due: &mut Option<Instant>,
     reading: impl Future<Output = std::io::Result<usize>>,
 ) -> Result<usize, CloseReason> {
-    let received = timeout_at(due.unwrap_or_else(Instant::now), read_or_close(reading)).await;
-    received.map_err(|_| CloseReason::rejected("a request took too long to arrive"))?
+    let timeout = async {
+        let due = *due.get_or_insert_with(|| Instant::now() + limits::MESSAGE_TIME_MAX);
+        sleep_until(due).await;
+    };
+    tokio::select! {
+        biased;
+        count = read_or_close(reading) => count,
+        () = timeout => Err(CloseReason::rejected("a request took too long to arrive")),
+    }
 }
 
 async fn read_or_close(reading: impl Future<Output = std::io::Result<usize>>) -> Result<usize, CloseReason> {
@@ -295,18 +317,20 @@ pub(super) fn reject_tls_or_http(start: &[u8]) -> Result<(), CloseReason> {
     }
 }
 
+/// `known_id` is the client id of the connection's previous request. Nearly every request repeats it, and then shares it.
 pub(super) fn parse_header(
     api: &'static Api,
     version: i16,
     mut body: BytesMut,
     memory: Option<Reservation>,
+    known_id: &mut Arc<str>,
 ) -> Result<Request, CloseReason> {
     let short =
         || CloseReason::rejected(format!("the client sent a {} request that ends in its header", api.name));
     let correlation = body.try_get_i32().map_err(|_| short())?;
     if !api.supports_version(version) {
         // An ApiVersions request may have a version whose header this broker cannot parse.
-        let client_id = String::new();
+        let client_id = Arc::default();
         return Ok(Request { api, version, correlation, client_id, body, memory, unread: 0 });
     }
     let length = body.try_get_i16().map_err(|_| short())?;
@@ -314,7 +338,10 @@ pub(super) fn parse_header(
     if length > body.len() {
         return Err(short());
     }
-    let client_id = sanitize_client_id(&body[..length]);
+    if *known_id.as_bytes() != body[..length] {
+        *known_id = sanitize_client_id(&body[..length]).into();
+    }
+    let client_id = Arc::clone(known_id);
     body.advance(length);
     if version >= api.schema.flexible_from {
         let tags = schema::tags_len(&body).ok_or_else(short)?;

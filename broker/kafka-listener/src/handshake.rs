@@ -5,8 +5,7 @@ use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
 
-use futures_util::stream::FuturesUnordered;
-use futures_util::{FutureExt, StreamExt};
+use futures_util::FutureExt;
 use quire_base::tcp::detect_dead_peer;
 use quire_handlers::audit::record_failed_handshake;
 use quire_handlers::context::Context;
@@ -78,8 +77,9 @@ pub(super) async fn serve(
     let name = &listener.listen.name;
     let evicted = pin!(slot.wait_for_eviction());
     let ended = tokio::select! {
-        ended = log_in_and_serve(socket, address, &slot, &listener, &context) => ended,
+        biased;
         () = PollOnWake::new(evicted) => Err(CloseReason::rejected(EVICTED_REASON)),
+        ended = log_in_and_serve(socket, address, &slot, &listener, &context) => ended,
     };
     match ended {
         Ok(()) | Err(CloseReason::Gone) => {
@@ -125,8 +125,7 @@ async fn log_in_and_serve(
     let client =
         Client::new(Arc::clone(context), Arc::clone(listener), login.principal.clone(), address, host);
     let stranded = context.wait_for_stranded_requests();
-    // The set polls these rare events only when one of them fires, and not for each request.
-    let mut closing = FuturesUnordered::from_iter([async {
+    let closing = pin!(async {
         tokio::select! {
             () = TokenSession::wait_until_ended(session.as_ref()) => {
                 // This is no rejection: Java's client renews a session only when it has a request to send.
@@ -138,10 +137,12 @@ async fn log_in_and_serve(
             () = stranded => Ok(()),
             why = login.wait_until_revoked(context) => Err(CloseReason::rejected(why)),
         }
-    }]);
+    });
     let ended = tokio::select! {
+        biased;
+        // These rare events are polled only when one of them fires, and not for each request.
+        ended = PollOnWake::new(closing) => ended,
         ended = connection::serve(&mut stream, &client, slot, session.as_ref()) => ended,
-        Some(ended) = closing.next() => ended,
     };
     // Send TLS's close_notify, if that needs no waiting.
     let _ = stream.shutdown().now_or_never();

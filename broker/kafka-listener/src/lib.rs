@@ -43,6 +43,7 @@ mod group_admin;
 mod groups;
 mod handshake;
 mod idle;
+mod in_flight;
 mod isolation;
 mod listener;
 mod markers;

@@ -345,7 +345,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> SaslExchange<'a, S> {
         else {
             return Err(CloseReason::rejected(NO_LOGIN_MESSAGE));
         };
-        let request = frames::parse_header(api, version, frame.into(), None)?;
+        let request = frames::parse_header(api, version, frame.into(), None, &mut Default::default())?;
         self.check_len(request.body.len())?;
         Ok(request)
     }

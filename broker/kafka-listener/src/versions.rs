@@ -70,8 +70,8 @@ fn respond_with(
     }
     let message: ApiVersionsRequest = api::decode(request)?;
     let (name, version) = (&*message.client_software_name, &*message.client_software_version);
-    tracing::debug!(client = request.client_id, name, version, "a Kafka client asked for the API versions");
-    let own = (request.client_id == quire_kafka::standby::CLIENT_ID).then_some(&api::STANDBY);
+    tracing::debug!(client = &*request.client_id, name, version, "a Kafka client asked for the API versions");
+    let own = (&*request.client_id == quire_kafka::standby::CLIENT_ID).then_some(&api::STANDBY);
     head.encode(&response.with_api_keys(APIS.iter().chain(own).map(version_range).collect()))
 }
 

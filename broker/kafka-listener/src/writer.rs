@@ -7,7 +7,7 @@ use quire_handlers::reading::ColdRead;
 use quire_kafka::schema::put_varint;
 
 use super::addresses::{Endpoint, NewLeader};
-use super::api::{EncodedResponse, RequestHeader};
+use super::api::{EncodedResponse, RequestHeader, set_response_length};
 use super::outcomes::ErrorCodes;
 
 /// Batches shorter than this (bytes) are copied between the headers, which is cheaper than a separate slice.
@@ -32,7 +32,7 @@ impl ResponseWriter {
         ResponseWriter {
             is_flexible: head.is_flexible(),
             pieces: Vec::new(),
-            bytes: head.start_response(1024),
+            bytes: head.start_response(512),
             len: 0,
             copied: 0,
             leaders: BTreeMap::new(),
@@ -108,6 +108,13 @@ impl ResponseWriter {
         if self.is_flexible {
             self.bytes.put_u8(0);
         }
+    }
+
+    /// Ends a response that has no batches.
+    pub(super) fn finish_in_one_piece(mut self) -> (BytesMut, ErrorCodes) {
+        assert!(self.pieces.is_empty(), "only batches are separate pieces");
+        set_response_length(&mut self.bytes);
+        (self.bytes, self.errors)
     }
 
     pub(super) fn finish(mut self, memory: Option<ColdRead<'_>>) -> EncodedResponse<'_> {

@@ -160,8 +160,8 @@ enum Violation {
 
 /// Checks a request's body, and returns it ready for the decoder. It is copied only to rewrite a field.
 pub fn check(schema: &Schema, version: i16, body: BytesMut) -> Result<BytesMut, SchemaError> {
-    let cost = body.len().saturating_mul(4).saturating_add(DECODE_ALLOWANCE_BYTES);
-    check_within(schema, version, body, Allowance { cost, items: limits::KAFKA_REQUEST_ITEMS_MAX })
+    let allowance = Allowance::of_request(body.len());
+    check_within(schema, version, body, allowance)
 }
 
 /// Like [`check`], for a response. Its lists describe a whole cluster, so only their memory is limited.
@@ -203,6 +203,9 @@ fn check_within(
 
 /// Returns the length of the tagged fields at the start of `bytes`, treating all as unknown.
 pub fn tags_len(bytes: &[u8]) -> Option<usize> {
+    if bytes.first() == Some(&0) {
+        return Some(1);
+    }
     let mut walk = SchemaWalker::new(bytes, 0, true, Allowance { cost: usize::MAX, items: 0 });
     walk.tagged(&[]).ok()?;
     Some(walk.position())
@@ -216,12 +219,36 @@ pub fn put_varint(bytes: &mut impl BufMut, mut value: u32) {
     bytes.put_u8(value as u8);
 }
 
-/// The limits of a decoded message.
-struct Allowance {
+/// What the rest of a decoded message may still use.
+pub struct Allowance {
     /// Memory (bytes).
     cost: usize,
     /// List elements.
     items: usize,
+}
+
+impl Allowance {
+    /// Returns the allowance of a request whose body has this length.
+    pub fn of_request(len: usize) -> Allowance {
+        let cost = len.saturating_mul(4).saturating_add(DECODE_ALLOWANCE_BYTES);
+        Allowance { cost, items: limits::KAFKA_REQUEST_ITEMS_MAX }
+    }
+
+    /// Charges a list that is decoded into elements of type `T`. Returns whether it fits.
+    pub fn admits_list<T>(&mut self, count: usize) -> bool {
+        self.charge_list(count, size_of::<T>()).is_ok()
+    }
+
+    fn charge_list(&mut self, count: usize, cost: usize) -> Result<(), Violation> {
+        self.charge_memory(count.saturating_mul(cost))?;
+        self.items = self.items.checked_sub(count).ok_or(Violation::Items)?;
+        Ok(())
+    }
+
+    fn charge_memory(&mut self, cost: usize) -> Result<(), Violation> {
+        self.cost = self.cost.checked_sub(cost).ok_or(Violation::Cost)?;
+        Ok(())
+    }
 }
 
 /// Bytes that replace a range of the body.
@@ -238,10 +265,7 @@ struct SchemaWalker<'a> {
     is_flexible: bool,
     /// The replacements to make in the request body, in the order of their byte ranges.
     rewrites: Vec<BodyPatch>,
-    /// Memory that the remaining fields may still use (bytes).
-    cost_left: usize,
-    /// How many more list elements are allowed.
-    items_left: usize,
+    allowance: Allowance,
     /// The result of [`find_cut_bytes`].
     cut_bytes: Option<(Range<usize>, usize)>,
     /// The current field, for error messages.
@@ -256,8 +280,7 @@ impl<'a> SchemaWalker<'a> {
             version,
             is_flexible,
             rewrites: Vec::new(),
-            cost_left: allowance.cost,
-            items_left: allowance.items,
+            allowance,
             cut_bytes: None,
             field: "request",
         }
@@ -300,8 +323,7 @@ impl<'a> SchemaWalker<'a> {
                 if count > self.rest.len() / least {
                     return Err(Violation::Short);
                 }
-                self.charge_memory(count.saturating_mul(*cost))?;
-                self.items_left = self.items_left.checked_sub(count).ok_or(Violation::Items)?;
+                self.allowance.charge_list(count, *cost)?;
                 let name = self.field;
                 for _ in 0..count {
                     self.check_value(of, false)?;
@@ -350,7 +372,7 @@ impl<'a> SchemaWalker<'a> {
             match fields.iter().find(|field| field.tag == Some(tag) && field.is_in_version(self.version)) {
                 Some(field) => self.check_field(field)?,
                 None => {
-                    self.charge_memory(UNKNOWN_TAG_COST)?;
+                    self.allowance.charge_memory(UNKNOWN_TAG_COST)?;
                     self.take(len)?;
                 }
             }
@@ -360,13 +382,8 @@ impl<'a> SchemaWalker<'a> {
 
     /// Replaces everything that was read since `start`.
     fn replace_since(&mut self, start: usize, bytes: Vec<u8>) -> Result<(), Violation> {
-        self.charge_memory(size_of::<BodyPatch>() + bytes.len())?;
+        self.allowance.charge_memory(size_of::<BodyPatch>() + bytes.len())?;
         self.rewrites.push(BodyPatch { range: start..self.position(), bytes });
-        Ok(())
-    }
-
-    fn charge_memory(&mut self, cost: usize) -> Result<(), Violation> {
-        self.cost_left = self.cost_left.checked_sub(cost).ok_or(Violation::Cost)?;
         Ok(())
     }
 

@@ -196,22 +196,22 @@ impl BatchReceiver<'_> {
                 needs_keys: false,
                 timestamps: self.appender.partition.timestamp_limits(),
             };
-            for batch in self.validator.validate(vec![batch]).await? {
-                let batch = batch
-                    .map_err(|error| RequestError::from(self.appender.partition.on_invalid_records(error)))?;
-                tokio::select! {
-                    biased;
-                    stored = self.appender.store_key_layout(&batch) => stored?,
-                    () = &mut stop => return Err(RequestError::shutting_down().into()),
-                }
-                let batch = self.appender.admit_ids(batch).await?;
-                self.appender.join_transaction(&batch.header).await?;
-                let trace = self.appender.start_trace(&batch);
-                if self.header.acks != Acks::None {
-                    self.in_flight.push_received(trace);
-                }
-                self.appender.append(batch, reply.clone().into()).await?;
+            let validated = self.validator.validate_one(batch).await?;
+            let batch = validated
+                .map_err(|error| RequestError::from(self.appender.partition.on_invalid_records(error)))?;
+            tokio::select! {
+                biased;
+                stored = self.appender.store_key_layout(&batch) => stored?,
+                () = &mut stop => return Err(RequestError::shutting_down().into()),
             }
+            let batch = self.appender.admit_ids(batch).await?;
+            self.appender.join_transaction(&batch.header).await?;
+
+            let trace = self.appender.start_trace(&batch);
+            if self.header.acks != Acks::None {
+                self.in_flight.push_received(trace);
+            }
+            self.appender.append(batch, reply.clone().into()).await?;
             if self.appender.is_conditional() {
                 return Ok(());
             }

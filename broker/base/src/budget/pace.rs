@@ -1,6 +1,7 @@
 //! Detects a client that holds a reservation and transfers too slowly. That is allowed while no other waits.
 
 use std::future::{Future, pending};
+use std::sync::OnceLock;
 
 use quire_protocol::limits;
 use tokio::time::{Instant, sleep_until};
@@ -14,7 +15,8 @@ pub struct StallDetector {
     step: usize,
     /// Bytes since the last progress.
     moved: usize,
-    since: Instant,
+    /// The start of the first wait after the last progress. A transfer that never waits reads no clock.
+    since: OnceLock<Instant>,
 }
 
 /// The client is too slow, and must release its reservation.
@@ -25,14 +27,15 @@ pub struct Stalled;
 impl StallDetector {
     /// Starts to measure a transfer of `len` bytes.
     pub fn new(len: usize) -> StallDetector {
-        StallDetector { step: (len / limits::STALL_STEPS).max(1), moved: 0, since: Instant::now() }
+        StallDetector { step: (len / limits::STALL_STEPS).max(1), moved: 0, since: OnceLock::new() }
     }
 
     /// Records that the client has transferred these bytes.
     pub fn record_progress(&mut self, bytes: usize) {
         self.moved += bytes;
         if self.moved >= self.step {
-            (self.moved, self.since) = (0, Instant::now());
+            self.moved = 0;
+            self.since.take();
         }
     }
 
@@ -51,10 +54,12 @@ impl StallDetector {
         if accounts.is_empty() {
             return pending().await;
         }
+
+        let since = *self.since.get_or_init(Instant::now);
         loop {
             // Always wait one interval, because the delay may have been the broker's and not the client's.
             let next_check = Instant::now() + limits::STALL_CHECK_INTERVAL;
-            sleep_until(next_check.max(self.since + limits::STALL_TIME_MAX)).await;
+            sleep_until(next_check.max(since + limits::STALL_TIME_MAX)).await;
             if accounts.iter().any(|account| account.blocks_others()) {
                 return;
             }

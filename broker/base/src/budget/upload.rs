@@ -24,8 +24,9 @@ pub struct Upload {
     bytes: BytesMut,
     memory: Reservation,
     pace: StallDetector,
-    /// The deadline for the next bytes. Time spent waiting for memory extends it.
-    due: Instant,
+    /// The deadline for the next bytes, while the upload waits for them.
+    due: Option<Instant>,
+    /// The start of a wait for memory that has a limit.
     waiting_since: Option<Instant>,
     wait_max: Option<Duration>,
 }
@@ -55,7 +56,7 @@ impl Upload {
             bytes: BytesMut::new(),
             memory: Reservation::empty(account, true),
             pace: StallDetector::new(len),
-            due: Instant::now() + limits::MESSAGE_TIME_MAX,
+            due: None,
             waiting_since: None,
             wait_max,
         }
@@ -75,16 +76,17 @@ impl Upload {
             let read = match arrived {
                 Poll::Ready(read) => read,
                 Poll::Pending => {
+                    let due = *self.due.get_or_insert_with(|| Instant::now() + limits::MESSAGE_TIME_MAX);
                     let accounts = [&self.memory.account];
                     let reading = self.pace.run_io(&accounts, from.read_buf(&mut buffer));
-                    timeout_at(self.due, reading).await.map_err(|_| UploadError::TooSlow)??
+                    timeout_at(due, reading).await.map_err(|_| UploadError::TooSlow)??
                 }
             };
             match read {
                 Ok(0) | Err(_) => return Err(UploadError::Gone),
                 Ok(count) => self.pace.record_progress(count),
             }
-            self.due = Instant::now() + limits::MESSAGE_TIME_MAX;
+            self.due = None;
         }
         Ok(())
     }
@@ -97,14 +99,17 @@ impl Upload {
 
     async fn reserve_more(&mut self) -> Result<(), UploadError> {
         let held = self.memory.amount;
-        let since = *self.waiting_since.get_or_insert_with(Instant::now);
         let next = (held * GROWTH_FACTOR).max(FIRST_BUFFER_BYTES).min(self.len);
         let grown = self.memory.reserve_more(self.len - held, Some(next - held));
         match self.wait_max {
-            Some(time) => timeout_at(since + time, grown).await.map_err(|_| UploadError::NoMemory)?,
+            Some(time) => {
+                let since = *self.waiting_since.get_or_insert_with(Instant::now);
+                timeout_at(since + time, grown).await.map_err(|_| UploadError::NoMemory)?;
+            }
             None => grown.await,
         }
-        (self.due, self.waiting_since) = (self.due + since.elapsed(), None);
+        self.waiting_since = None;
+
         self.pace = StallDetector::new(self.memory.amount);
         let received = std::mem::replace(&mut self.bytes, BytesMut::with_capacity(self.memory.amount));
         self.bytes.put_slice(&received);

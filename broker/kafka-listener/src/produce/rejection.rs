@@ -6,7 +6,7 @@ use quire_protocol::transaction::TransactionErrorKind;
 use quire_protocol::{ErrorCode, Offset};
 use quire_shard::error::RequestError;
 
-use super::CheckedBatch;
+use super::request::CheckedBatch;
 use crate::errors::{self, RequestKind, TransactionRequest};
 
 const CORRUPT_MESSAGE: i16 = 2;

@@ -1,10 +1,17 @@
 //! Parses a Produce request without copying its records: batches are modified in place in the receive buffer.
+//!
+//! No other request is as frequent, so this parser checks the request in the same pass. It accepts what the schema check accepts.
 
+use std::borrow::Cow;
+use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
 use bytes::{Buf, BytesMut};
 use kafka_protocol::messages::TopicName;
-use quire_kafka::schema;
+use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
+use quire_kafka::schema::{self, Allowance};
+use quire_protocol::batch::Numbering;
+use quire_protocol::{Offset, TopicPartition};
 use quire_shard::Permit;
 use uuid::Uuid;
 
@@ -19,91 +26,156 @@ pub(crate) struct ParsedProduce {
     pub transactional_id: Option<Arc<str>>,
     pub acks: i16,
     pub timeout_ms: i32,
-    /// Each topic with its partitions' records, which have no memory permit yet.
-    pub topics: Vec<(ProduceTarget, Vec<ReceivedBatch>)>,
+    /// The batches have no memory permit yet.
+    pub topics: Vec<TopicWrites>,
 }
 
+/// A topic of a request, and its partitions.
+pub(crate) type TopicWrites = (ProduceTarget, Vec<PartitionWrite>);
+
 /// A topic as the request names it: one of the two is empty.
-#[derive(Debug, Clone, Default, Hash)]
+#[derive(Debug, Clone, Default)]
 pub struct ProduceTarget {
     pub name: TopicName,
     pub id: Uuid,
 }
 
-/// One partition's records, not checked yet.
+/// One partition's batch, from its arrival to its response.
 #[derive(Default)]
-pub(crate) struct ReceivedBatch {
+pub(crate) struct PartitionWrite {
     pub index: i32,
+    /// The records and their memory, until they are checked.
     pub bytes: BytesMut,
     pub(super) memory: Permit,
-    /// Why the records were discarded as they arrived.
+    /// `None` once the batch is checked means that it is queued at its shard.
     pub(super) rejection: Option<Rejection>,
+    /// The partition, if the client may write to its topic.
+    pub(super) id: Option<TopicPartition>,
+    /// The producer and sequence number, if the batch is idempotent.
+    pub(super) numbering: Option<Numbering>,
+    pub(super) checked: CheckedBatch,
 }
 
-/// Returns `None` if the request is malformed. The schema check has bounded its counts.
+/// The facts about a batch and its partition that the response needs.
+#[derive(Clone, Copy, Default)]
+pub(super) struct CheckedBatch {
+    /// Whether the topic uses `LogAppendTime`.
+    pub(super) has_append_time: bool,
+    pub(super) is_transactional: bool,
+    /// Whether a gap only means that a rejected batch has not been sent again yet.
+    pub(super) is_behind_rejected: bool,
+    pub(super) log_start: Offset,
+}
+
+impl Hash for ProduceTarget {
+    /// Writes once, because SipHash pays for each write.
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        state.write(if self.id.is_nil() { self.name.as_bytes() } else { self.id.as_bytes() });
+    }
+}
+
+/// Returns `None` if the request is malformed, or has too many elements for its length.
 pub(crate) fn parse(body: BytesMut, version: i16) -> Option<ParsedProduce> {
-    let mut fields = FieldReader { rest: body, is_flexible: version >= schemas::PRODUCE.flexible_from };
-    let id = fields.read_bytes(size_of::<i16>())?;
-    let transactional_id = if id.is_empty() { None } else { Some(str::from_utf8(&id).ok()?.into()) };
-    let acks = fields.rest.try_get_i16().ok()?;
-    let timeout_ms = fields.rest.try_get_i32().ok()?;
-    let mut topics = Vec::new();
-    for _ in 0..fields.read_length(size_of::<i32>())? {
+    let mut fields = FieldReader {
+        allowance: Allowance::of_request(body.len()),
+        body,
+        at: 0,
+        is_flexible: version >= schemas::PRODUCE.flexible_from,
+    };
+    let transactional_id = fields.read_text()?.filter(|id| !id.is_empty()).map(Arc::from);
+    let acks = i16::from_be_bytes(fields.read_array()?);
+    let timeout_ms = i32::from_be_bytes(fields.read_array()?);
+
+    let topic_count = fields.read_count::<TopicProduceData>()?;
+    let mut topics = Vec::with_capacity(topic_count);
+    for _ in 0..topic_count {
         let mut target = ProduceTarget::default();
         if version >= TOPIC_ID_VERSION {
-            target.id = Uuid::from_u128(fields.rest.try_get_u128().ok()?);
+            target.id = Uuid::from_bytes(fields.read_array()?);
         } else {
             // Copy the name: the response needs it, but the buffer is freed once the records are written.
-            target.name =
-                TopicName(String::from_utf8(fields.read_bytes(size_of::<i16>())?.to_vec()).ok()?.into());
+            target.name = TopicName(fields.read_text()??.into_owned().into());
         }
-        let mut batches = Vec::new();
-        for _ in 0..fields.read_length(size_of::<i32>())? {
-            let index = fields.rest.try_get_i32().ok()?;
-            let bytes = fields.read_bytes(size_of::<i32>())?;
-            batches.push(ReceivedBatch { index, bytes, memory: Permit::default(), rejection: None });
+
+        let partition_count = fields.read_count::<PartitionProduceData>()?;
+        let mut writes = Vec::with_capacity(partition_count);
+        for _ in 0..partition_count {
+            let index = i32::from_be_bytes(fields.read_array()?);
+            writes.push(PartitionWrite { index, bytes: fields.read_records()?, ..PartitionWrite::default() });
             fields.skip_tags()?;
         }
         fields.skip_tags()?;
-        topics.push((target, batches));
+        topics.push((target, writes));
     }
     fields.skip_tags()?;
     Some(ParsedProduce { transactional_id, acks, timeout_ms, topics })
 }
 
+/// Each method returns `None` for a malformed request. An inner `None` is null.
 struct FieldReader {
-    rest: BytesMut,
+    body: BytesMut,
+    /// The position of the next field in `body`.
+    at: usize,
     is_flexible: bool,
+    allowance: Allowance,
 }
 
 impl FieldReader {
-    /// Reads a length or count, which has `width` bytes in non-flexible versions. Null is 0.
-    fn read_length(&mut self, width: usize) -> Option<usize> {
+    fn read_count<T>(&mut self) -> Option<usize> {
+        let count = self.read_length()??;
+        (count <= self.body.len() - self.at && self.allowance.admits_list::<T>(count)).then_some(count)
+    }
+
+    /// Replaces invalid UTF-8, as Kafka does.
+    fn read_text(&mut self) -> Option<Option<Cow<'_, str>>> {
+        let len = match self.is_flexible {
+            true => self.read_length()?,
+            false => i16::from_be_bytes(self.read_array()?).try_into().ok(),
+        };
+        let Some(len) = len else { return Some(None) };
+        let bytes = self.body[self.at..].get(..len)?;
+        self.at += len;
+        if let Ok(text) = str::from_utf8(bytes) {
+            return Some(Some(text.into()));
+        }
+
+        // Kafka accepts no longer string, and the replacement can triple its length.
+        (len <= i16::MAX as usize).then(|| Some(String::from_utf8_lossy(bytes)))
+    }
+
+    /// Null records are empty.
+    fn read_records(&mut self) -> Option<BytesMut> {
+        let len = self.read_length()?.unwrap_or(0);
+        self.body.advance(std::mem::take(&mut self.at));
+        (len <= self.body.len()).then(|| self.body.split_to(len))
+    }
+
+    /// Reads the length of a list or of bytes.
+    fn read_length(&mut self) -> Option<Option<usize>> {
         if !self.is_flexible {
-            let bytes = self.rest.get(..width)?;
-            let is_null = bytes[0] >= 0x80;
-            let length = self.rest.get_uint(width);
-            return Some(if is_null { 0 } else { length as usize });
+            return Some(i32::from_be_bytes(self.read_array()?).try_into().ok());
         }
         let mut value = 0_usize;
         for shift in [0, 7, 14, 21, 28] {
-            let byte = self.rest.try_get_u8().ok()?;
+            let [byte] = self.read_array()?;
             value |= usize::from(byte & 0x7f) << shift;
             if byte < 0x80 {
-                return Some(value.saturating_sub(1));
+                return Some(value.checked_sub(1));
             }
         }
         None
     }
 
-    fn read_bytes(&mut self, width: usize) -> Option<BytesMut> {
-        let length = self.read_length(width)?;
-        (length <= self.rest.len()).then(|| self.rest.split_to(length))
+    fn read_array<const N: usize>(&mut self) -> Option<[u8; N]> {
+        let bytes = *self.body[self.at..].first_chunk()?;
+        self.at += N;
+        Some(bytes)
     }
 
     fn skip_tags(&mut self) -> Option<()> {
-        let length = if self.is_flexible { schema::tags_len(&self.rest)? } else { 0 };
-        self.rest.advance(length);
+        if self.is_flexible {
+            self.at += schema::tags_len(&self.body[self.at..])?;
+        }
         Some(())
     }
 }

@@ -1,11 +1,12 @@
 //! Encodes a Produce response by hand, because `kafka-protocol` builds its lists first and then walks them twice.
 
-use bytes::BufMut;
+use bytes::{BufMut, BytesMut};
 
 use super::rejection::Rejection;
 use super::request::{ProduceTarget, TOPIC_ID_VERSION};
 use crate::addresses::NewLeader;
-use crate::api::{EncodedResponse, RequestHeader};
+use crate::api::RequestHeader;
+use crate::outcomes::ErrorCodes;
 use crate::writer::ResponseWriter;
 
 /// The first Produce version whose response has each of the fields named below.
@@ -45,10 +46,10 @@ impl From<Rejection> for PartitionResponse {
 /// Encodes the response. `respond` returns the index and the fields of each partition, and is called in their order.
 pub(super) fn encode<P>(
     head: RequestHeader,
-    topics: Vec<(ProduceTarget, Vec<P>)>,
-    mut respond: impl FnMut(&ProduceTarget, P) -> (i32, PartitionResponse),
+    topics: &mut [(ProduceTarget, Vec<P>)],
+    mut respond: impl FnMut(&ProduceTarget, &mut P) -> (i32, PartitionResponse),
     throttle_time_ms: i32,
-) -> EncodedResponse<'static> {
+) -> (BytesMut, ErrorCodes) {
     let mut out = ResponseWriter::new(head);
     out.put_length(topics.len());
     for (topic, partitions) in topics {
@@ -58,7 +59,7 @@ pub(super) fn encode<P>(
         }
         out.put_length(partitions.len());
         for partition in partitions {
-            let (index, response) = respond(&topic, partition);
+            let (index, response) = respond(topic, partition);
             out.bytes.put_i32(index);
             put_partition(&mut out, head.version, response);
         }
@@ -67,7 +68,7 @@ pub(super) fn encode<P>(
 
     out.bytes.put_i32(throttle_time_ms);
     out.put_endpoints_tag(TAG_NODE_ENDPOINTS);
-    out.finish(None)
+    out.finish_in_one_piece()
 }
 
 fn put_partition(out: &mut ResponseWriter, version: i16, response: PartitionResponse) {
@@ -126,9 +127,10 @@ mod tests {
                 }
                 .into()
             };
-            let topics =
-                vec![(target.clone(), vec![(0, appended), (5, rejected)]), (target.clone(), Vec::new())];
-            let ours = encode(head, topics, |_, partition| partition, 11);
+            let partitions = vec![Some((0, appended)), Some((5, rejected))];
+            let mut topics = [(target.clone(), partitions), (target.clone(), Vec::new())];
+            let (ours, errors) =
+                encode(head, &mut topics, |_, partition| partition.take().expect("it is asked for once"), 11);
 
             let appended = PartitionProduceResponse::default()
                 .with_base_offset(40)
@@ -153,7 +155,11 @@ mod tests {
             let topic = TopicProduceResponse::default().with_name(target.name).with_topic_id(target.id);
             theirs.responses = vec![topic.clone().with_partition_responses(vec![appended, rejected]), topic];
             let theirs = head.encode(&theirs).expect("it is valid");
-            assert_eq!((ours.pieces, ours.errors.0), (theirs.pieces, theirs.errors.0), "version {version}");
+            assert_eq!(
+                (vec![ours.freeze()], errors.0),
+                (theirs.pieces, theirs.errors.0),
+                "version {version}"
+            );
         }
     }
 }

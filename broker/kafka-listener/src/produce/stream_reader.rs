@@ -12,7 +12,7 @@ use tokio::time::timeout;
 use uuid::Uuid;
 
 use super::rejection::Rejection;
-use super::request::{ParsedProduce, ProduceTarget, ReceivedBatch, TOPIC_ID_VERSION};
+use super::request::{ParsedProduce, PartitionWrite, ProduceTarget, TOPIC_ID_VERSION};
 use crate::api::RequestHeader;
 use crate::client::Client;
 use crate::errors;
@@ -20,6 +20,7 @@ use crate::frames::CloseReason;
 
 /// The memory that a topic or a batch takes until the response, without the topic's name (bytes).
 const RESULT_BYTES: usize = 256;
+const _: () = assert!(size_of::<PartitionWrite>() <= RESULT_BYTES);
 /// Results up to this size need no budget (bytes).
 const UNCOUNTED_RESULTS_BYTES: usize = 1024 * RESULT_BYTES;
 /// The most memory for the results of one request (bytes). It suffices for each partition of a broker in a topic of its own.
@@ -28,7 +29,7 @@ const RESULTS_BYTES_MAX: usize = limits::KAFKA_REQUEST_ITEMS_MAX * RESULT_BYTES;
 pub(super) enum Element {
     Topic(ProduceTarget),
     /// A batch for the latest topic.
-    Batch(ReceivedBatch),
+    Batch(PartitionWrite),
 }
 
 /// None of its methods is cancel-safe.
@@ -122,7 +123,7 @@ impl<'a, R: AsyncRead + Unpin> StreamReader<'a, R> {
         Ok(target)
     }
 
-    async fn read_batch(&mut self) -> Result<ReceivedBatch, CloseReason> {
+    async fn read_batch(&mut self) -> Result<PartitionWrite, CloseReason> {
         self.count_result(RESULT_BYTES).await?;
         let index = i32::from_be_bytes(self.read_array().await?);
         let len = self.read_length().await?.unwrap_or(0);
@@ -135,14 +136,14 @@ impl<'a, R: AsyncRead + Unpin> StreamReader<'a, R> {
         };
         if rejection.is_some() {
             self.skip(len).await?;
-            return Ok(ReceivedBatch { index, rejection, ..ReceivedBatch::default() });
+            return Ok(PartitionWrite { index, rejection, ..PartitionWrite::default() });
         }
 
         let mut upload = Upload::new(&self.client.caller.produce, len, None);
         upload.receive(&mut self.from).await?;
         self.timer.pace.record_progress(len);
         let (bytes, memory) = upload.finish();
-        Ok(ReceivedBatch { index, bytes, memory: memory.into(), rejection: None })
+        Ok(PartitionWrite { index, bytes, memory: memory.into(), ..PartitionWrite::default() })
     }
 
     /// Limits the requests that keep many results. Each reserves only once, so that they cannot deadlock.

@@ -14,7 +14,7 @@ use quire_protocol::sync::lock;
 use tokio::io::AsyncRead;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::request::{ProduceTarget, ReceivedBatch};
+use super::request::TopicWrites;
 use super::stream_reader::{Element, StreamReader};
 use super::{PendingProduce, supported_header};
 use crate::client::Client;
@@ -28,7 +28,7 @@ const PART_WAIT_MAX: Duration = Duration::from_millis(10);
 /// The batches that have arrived, and are not queued at their shards yet.
 #[derive(Default)]
 struct Part {
-    topics: Vec<(ProduceTarget, Vec<ReceivedBatch>)>,
+    topics: Vec<TopicWrites>,
     /// Whether the first topic is the last one of the previous part.
     continues_topic: bool,
     bytes: usize,
@@ -60,7 +60,7 @@ async fn receive_parts<'a>(
 ) -> Result<PendingProduce<'a>, CloseReason> {
     let head = supported_header(request)?;
     let mut reader = StreamReader::new(client, head, from, request.unread);
-    let mut pending = PendingProduce::new(client, head, &reader.read_start().await?);
+    let mut pending = PendingProduce::new(client, head, reader.read_start().await?, Instant::now());
 
     let mut part = Part::default();
     loop {
@@ -110,7 +110,8 @@ impl Part {
         self.continues_topic = true;
 
         let first = pending.topics.len();
-        pending.queue(topics).await?;
+        pending.topics.extend(topics);
+        pending.queue_from(first, Instant::now()).await?;
         if continues_topic {
             let (_, writes) = pending.topics.remove(first);
             pending.topics[first - 1].1.extend(writes);

@@ -5,16 +5,16 @@
 use std::sync::Arc;
 
 use quire_engine::transaction::request::{Enlistment, TransactionalProducer};
-use quire_handlers::produce::{self, Appender, Batch};
+use quire_handlers::produce;
 use quire_protocol::batch::ProducerIdentity;
 use quire_protocol::sentence;
 use quire_protocol::transaction::TransactionErrorKind;
 use quire_shard::ProduceReply;
 use quire_shard::error::RequestError;
 
-use super::PartitionWrite;
+use super::checker::PassedBatch;
 use super::rejection::Rejection;
-use super::request::ProduceTarget;
+use super::request::TopicWrites;
 use crate::client::Client;
 
 /// From this version on a request adds its partitions to the transaction.
@@ -70,14 +70,13 @@ impl RequestTransaction {
         Ok(())
     }
 
-    /// Enlists the partitions in which the transaction is not open. If the coordinator refuses, moves their batches from `passed` to
-    /// rejections in `topics`.
+    /// Enlists the partitions in which the transaction is not open. If the coordinator refuses, rejects their batches in `topics`.
     pub(super) async fn enlist(
         &mut self,
         client: &Client,
         version: i16,
-        passed: &mut Vec<(Appender<'_>, Batch)>,
-        topics: &mut [(ProduceTarget, Vec<PartitionWrite>)],
+        passed: &mut [PassedBatch<'_>],
+        topics: &mut [TopicWrites],
     ) {
         let Some(sender) = self.sender.clone() else { return };
         // The parts of a long request must not each wait for a coordinator that does not respond.
@@ -85,17 +84,18 @@ impl RequestTransaction {
             return;
         }
 
-        let is_first = |(appender, batch): &(Appender<'_>, Batch)| {
-            batch.header.is_transactional && appender.needs_enlisting(sender.producer)
-        };
-        let firsts: Vec<bool> = passed.iter().map(is_first).collect();
+        let mut positions = Vec::new();
         let mut appenders = Vec::new();
-        for ((appender, _), is_first) in passed.iter_mut().zip(&firsts) {
-            appenders.extend(is_first.then_some(appender));
+        for (destination, one) in passed {
+            if one.batch.header.is_transactional && destination.appender.needs_enlisting(sender.producer) {
+                positions.push(destination.position);
+                appenders.push(&mut destination.appender);
+            }
         }
         if appenders.is_empty() {
             return;
         }
+
         let enlistment =
             if version >= ADDS_PARTITIONS_VERSION { Enlistment::Add } else { Enlistment::Verify };
         let Err(error) = produce::enlist(&client.caller, sender, appenders, enlistment).await else { return };
@@ -104,15 +104,10 @@ impl RequestTransaction {
             self.coordinator_error = Some(error.message.into());
             return;
         }
-        let writes = topics.iter_mut().flat_map(|(_, writes)| writes);
-        for (write, _) in
-            writes.filter(|write| write.rejection.is_none()).zip(&firsts).filter(|(_, is_first)| **is_first)
-        {
-            write.rejection = Some(Rejection::of_request(error.clone(), version));
+        for position in positions {
+            position.find(topics).rejection = Some(Rejection::of_request(error.clone(), version));
             client.caller.context.metrics.produce_refused.increment(1);
         }
-        let mut firsts = firsts.into_iter();
-        passed.retain(|_| firsts.next() != Some(true));
     }
 
     /// Adds the coordinator's error to the first rejection that it caused.

@@ -34,7 +34,7 @@ use crate::assignment::{Assignment, Election};
 use crate::error::RequestError;
 use crate::handle::repair::Holes;
 use crate::handle::survey::LastSurvey;
-use crate::request::reply::{Reply, ReplyCollector};
+use crate::request::reply::ReplyCollector;
 use crate::request::{CopyRequest, ProduceRequest, Request};
 pub use role::PartitionRole;
 use role::RoleSources;
@@ -260,8 +260,13 @@ impl PartitionHandle {
     /// # Errors
     /// If the shard has stopped because the broker is shutting down.
     pub async fn produce(&self, request: ProduceRequest) -> Result<(), ProduceRefused> {
-        let request = Request::Produce(self.0.id, request);
-        self.0.queue.send(request).await.map_err(|_| ProduceRefused(RequestError::shutting_down()))
+        // The queue nearly always has room, and taking it at once is cheaper than starting a wait.
+        let room = match self.0.queue.try_reserve() {
+            Ok(room) => room,
+            Err(_) => self.0.queue.reserve().await.map_err(|_| RequestError::shutting_down())?,
+        };
+        room.send(Request::Produce(self.0.id, request));
+        Ok(())
     }
 
     /// Appends a marker, and waits until it is committed. A repeated marker succeeds once the original is committed.
@@ -269,9 +274,8 @@ impl PartitionHandle {
     /// # Errors
     /// If this broker does not lead the partition, or cannot commit. The marker can always be sent again.
     pub async fn write_marker(&self, marker: Marker, now: Timestamp) -> Result<MarkerStatus, RequestError> {
-        let (replies, mut slots) = ReplyCollector::new(1);
-        let reply = Reply::Once(slots.next().expect("it has one slot"));
-        let request = ProduceRequest::of_marker(marker, now, self.leader_epoch(), reply);
+        let replies = ReplyCollector::with_capacity(1);
+        let request = ProduceRequest::of_marker(marker, now, self.leader_epoch(), replies.add_slot());
         self.produce(request).await.map_err(|refused| refused.0)?;
         replies.wait_for_all().await;
         let ack = replies.take().remove(0).ok_or_else(RequestError::shutting_down)??;

@@ -1,12 +1,13 @@
 //! Reply channels for produced batches: an ordered stream, or one slot per batch.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::future::poll_fn;
 use std::sync::{Arc, Mutex};
+use std::task::{Context, Poll, Waker};
 
 use quire_protocol::stream::Ack;
 use quire_protocol::sync::lock;
+use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::TrySendError;
-use tokio::sync::{Notify, mpsc};
 
 use crate::error::RequestError;
 
@@ -65,24 +66,23 @@ impl Reply {
 /// The replies to the batches of one request.
 #[derive(Debug)]
 struct Replies {
-    given: Mutex<Vec<Option<ProduceReply>>>,
+    given: Vec<Option<ProduceReply>>,
     /// Batches that may still get a reply.
-    left: AtomicUsize,
-    complete: Notify,
+    left: usize,
+    waiter: Option<Waker>,
 }
 
 /// The slot for one batch's reply. It stays empty if dropped.
 #[derive(Debug)]
 pub struct OnceReply {
-    replies: Arc<Replies>,
+    replies: Arc<Mutex<Replies>>,
     index: usize,
 }
 
 impl OnceReply {
     fn store_reply(self, reply: ProduceReply) {
-        let mut given = lock(&self.replies.given);
         // The vector is empty once the replies were taken.
-        if let Some(place) = given.get_mut(self.index) {
+        if let Some(place) = lock(&self.replies).given.get_mut(self.index) {
             *place = Some(reply);
         }
     }
@@ -90,38 +90,60 @@ impl OnceReply {
 
 impl Drop for OnceReply {
     fn drop(&mut self) {
-        if self.replies.left.fetch_sub(1, Ordering::AcqRel) == 1 {
-            self.replies.complete.notify_one();
+        let mut replies = lock(&self.replies);
+        replies.left -= 1;
+        if replies.left == 0
+            && let Some(waiter) = replies.waiter.take()
+        {
+            drop(replies);
+            waiter.wake();
         }
     }
 }
 
 /// Collects the replies to all batches of one request.
 #[derive(Debug)]
-pub struct ReplyCollector(Arc<Replies>);
+pub struct ReplyCollector(Arc<Mutex<Replies>>);
 
 impl ReplyCollector {
-    /// Creates a collector, and one reply sender for each of `count` batches. The collector also waits for senders that are never taken.
-    pub fn new(count: usize) -> (ReplyCollector, impl Iterator<Item = OnceReply>) {
-        let replies = Arc::new(Replies {
-            given: Mutex::new(vec![None; count]),
-            left: AtomicUsize::new(count),
-            complete: Notify::new(),
-        });
-        let collector = ReplyCollector(Arc::clone(&replies));
-        (collector, (0..count).map(move |index| OnceReply { replies: Arc::clone(&replies), index }))
+    /// Creates a collector with room for this many replies.
+    pub fn with_capacity(count: usize) -> ReplyCollector {
+        ReplyCollector(Arc::new(Mutex::new(Replies {
+            given: Vec::with_capacity(count),
+            left: 0,
+            waiter: None,
+        })))
     }
 
-    /// Waits until every batch's reply is sent or its sender is dropped. Cancel-safe.
-    pub async fn wait_for_all(&self) {
-        while self.0.left.load(Ordering::Acquire) > 0 {
-            self.0.complete.notified().await;
+    /// Adds the slot for the next batch's reply.
+    pub fn add_slot(&self) -> Reply {
+        let mut replies = lock(&self.0);
+        let index = replies.given.len();
+        replies.given.push(None);
+        replies.left += 1;
+        Reply::Once(OnceReply { replies: Arc::clone(&self.0), index })
+    }
+
+    /// Is ready once every slot is filled or dropped.
+    pub fn poll_all(&self, context: &Context<'_>) -> Poll<()> {
+        let mut replies = lock(&self.0);
+        if replies.left == 0 {
+            return Poll::Ready(());
         }
+        if !replies.waiter.as_ref().is_some_and(|waiter| waiter.will_wake(context.waker())) {
+            replies.waiter = Some(context.waker().clone());
+        }
+        Poll::Pending
+    }
+
+    /// Waits until every slot is filled or dropped. Cancel-safe.
+    pub async fn wait_for_all(&self) {
+        poll_fn(|context| self.poll_all(context)).await;
     }
 
     /// Takes the replies so far; `None` for a batch without one.
     pub fn take(self) -> Vec<Option<ProduceReply>> {
-        std::mem::take(&mut *lock(&self.0.given))
+        std::mem::take(&mut lock(&self.0).given)
     }
 }
 
@@ -134,12 +156,12 @@ mod tests {
 
     #[tokio::test]
     async fn collector_completes_when_every_slot_is_filled_or_dropped() {
-        let (collected, slots) = ReplyCollector::new(2);
-        let mut slots = Vec::from_iter(slots);
+        let collected = ReplyCollector::with_capacity(2);
+        let [first, second] = [collected.add_slot(), collected.add_slot()];
         let refused = RequestError::new(ErrorCode::DiskFull, "full");
-        Reply::Once(slots.remove(1)).send(Err(refused.clone()));
+        second.send(Err(refused.clone()));
         assert!(collected.wait_for_all().now_or_never().is_none());
-        drop(slots);
+        tokio::spawn(async { drop(first) });
         collected.wait_for_all().await;
         assert_eq!(collected.take(), [None, Some(Err(refused))]);
     }
@@ -147,8 +169,9 @@ mod tests {
     /// A reply may arrive after the client has stopped waiting.
     #[test]
     fn reply_after_take_is_ignored() {
-        let (collected, mut slots) = ReplyCollector::new(1);
+        let collected = ReplyCollector::with_capacity(1);
+        let slot = collected.add_slot();
         assert_eq!(collected.take(), [None]);
-        Reply::Once(slots.next().expect("it has one")).send(Err(RequestError::shutting_down()));
+        slot.send(Err(RequestError::shutting_down()));
     }
 }

@@ -137,8 +137,11 @@ fn produce_parser_agrees_with_the_decoder() {
         if random.next_u64().is_multiple_of(2) {
             corrupt_bytes(&mut bytes, &mut random);
         }
-        let Ok(bytes) = check_body(api, version, &bytes) else { continue };
-        let ours = produce::request::parse(bytes.clone(), version);
+        let ours = produce::request::parse(bytes[..].into(), version);
+        let Ok(bytes) = check_body(api, version, &bytes) else {
+            assert!(ours.is_none(), "version {version}: {bytes:?}");
+            continue;
+        };
         let ours = ours.expect("it matches the schema");
         let theirs = ProduceRequest::decode(&mut Bytes::from(bytes), version).expect("it matches the schema");
         assert_eq!(
