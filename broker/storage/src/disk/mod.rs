@@ -145,6 +145,11 @@ pub trait DiskFile: Debug + Send + Sync {
     /// `StorageFull`. A later write may still hit a full disk: not every file system honours reservations.
     fn allocate(&self, end: u64) -> io::Result<()>;
 
+    /// Whether the file system is known to keep the space that [`DiskFile::allocate`] has reserved. A copy-on-write one does not.
+    fn keeps_reservations(&self) -> bool {
+        false
+    }
+
     /// Writes zeros to a range that small writes will replace.
     fn zero_for_small_writes(&self, range: Range<u64>) -> io::Result<()> {
         crate::room::write_zeros(self, range.start, range.end)

@@ -7,7 +7,7 @@ use std::io::{self, IoSlice};
 use std::ops::Range;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use rustix::fs::{Access, AtFlags};
 use rustix::io::Errno;
@@ -86,7 +86,7 @@ impl Disk for OsDisk {
         }
         let extent = FileExtent::new(file.metadata()?.len());
         let extent = Arc::new(extent.with_residency_hidden(mode == OpenMode::Read && !is_writable(path)));
-        Ok(Arc::new(OsFile { file, extent }))
+        Ok(Arc::new(OsFile { file, extent, keeps_reservations: OnceLock::new() }))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -169,6 +169,8 @@ impl Barrier for OsBarrier {
 struct OsFile {
     file: File,
     extent: Arc<FileExtent>,
+    /// Looked up at its first use, because most files never need it.
+    keeps_reservations: OnceLock<bool>,
 }
 
 impl OsFile {
@@ -218,6 +220,10 @@ impl DiskFile for OsFile {
         }
         self.extent.raise_len(end);
         Ok(())
+    }
+
+    fn keeps_reservations(&self) -> bool {
+        *self.keeps_reservations.get_or_init(|| system::current().keeps_reservations(&self.file))
     }
 
     /// Writes page by page. Linux caches a larger write in one large folio, and counts all of it as written whenever a part changes.

@@ -46,6 +46,11 @@ pub(crate) trait System {
         rustix::io::retry_on_intr(|| rustix::fs::ftruncate(file, range.end)).map(|()| ReserveOutcome::Done)
     }
 
+    /// Whether the file system is known to write into the blocks that [`System::reserve`] has allocated.
+    fn keeps_reservations(&self, _file: &File) -> bool {
+        false
+    }
+
     /// Writes a range to the disk ahead of a sync. The default leaves it to the sync.
     fn write_back(&self, _file: &File, _range: Range<u64>) -> io::Result<()> {
         Ok(())
@@ -106,8 +111,11 @@ mod native {
     const FADVISE_CHUNK_BYTES: u64 = 128 * 1024;
     /// On a `tmpfs` with less free space than this (bytes), space is reserved as on any disk.
     const TMPFS_FREE_BYTES_MIN: u64 = 1024 * 1024 * 1024;
-    /// The magic numbers of ext4, XFS and Btrfs. Others, such as FUSE, may ignore `syncfs`.
-    const SYNCFS_FILE_SYSTEMS: [u32; 3] = [0xef53, 0x5846_5342, 0x9123_683e];
+    const EXT4_MAGIC: u32 = 0xef53;
+    const XFS_MAGIC: u32 = 0x5846_5342;
+    const BTRFS_MAGIC: u32 = 0x9123_683e;
+    /// Other file systems, such as FUSE, may ignore `syncfs`.
+    const SYNCFS_FILE_SYSTEMS: [u32; 3] = [EXT4_MAGIC, XFS_MAGIC, BTRFS_MAGIC];
     /// The first release of Linux whose `syncfs` reports lost writes.
     const SYNCFS_RELEASE_MIN: (u32, u32) = (5, 8);
 
@@ -147,6 +155,10 @@ mod native {
                 Err(Errno::OPNOTSUPP) => Ok(ReserveOutcome::Unsupported),
                 Err(errno) => Err(errno),
             }
+        }
+
+        fn keeps_reservations(&self, file: &File) -> bool {
+            rustix::fs::fstatfs(file).is_ok_and(|stat| matches!(stat.f_type as u32, EXT4_MAGIC | XFS_MAGIC))
         }
 
         fn write_back(&self, file: &File, range: Range<u64>) -> io::Result<()> {
@@ -291,6 +303,7 @@ mod native {
             file.allocate(MIB).expect("room");
             let taken = fs::metadata(&path).expect("there").blocks() * 512;
             assert_eq!((fs::read(&path).expect("there"), taken == 0), (vec![0; MIB as usize], is_plenty));
+            assert!(!file.keeps_reservations());
             let all = OsDisk.total_bytes(dir.path()).expect("statvfs");
             assert!(!is_roomy_tmpfs(&File::open(&path).expect("there"), all));
         }

@@ -12,6 +12,7 @@ use super::Log;
 use super::schedule::state::DueJob;
 use crate::checked_frame::CheckedFrame;
 use crate::deferred::DeferredFrames;
+use crate::disk::DiskFile;
 use crate::jobs::DirectWrite;
 
 /// A log keeps using the page cache until it has grown by this much since its last read (bytes), because that reader may follow its end.
@@ -19,18 +20,21 @@ const UNREAD_BYTES_MIN: u64 = 16 * 1024 * 1024;
 
 impl Log {
     /// Returns whether an append of this size is left to the next sync.
-    pub(super) fn may_defer(&self, bytes: u64) -> bool {
+    pub(super) fn may_defer(&self, file: &dyn DiskFile, bytes: u64) -> bool {
+        // Without a sync for each append, a record is acknowledged once it is written.
+        if !self.options.is_synced || bytes < self.options.direct_bytes_min {
+            return false;
+        }
+
         let has_readers = self.options.has_key_index
             || self.shared.bytes_written_since_read().is_some_and(|bytes| bytes < UNREAD_BYTES_MIN);
         // A full disk must refuse the append, because a failed sync poisons the log.
-        let may_lack_space = self.maintenance.allocation.is_unreserved || self.is_limited_by_floor();
+        let may_lack_space = !file.keeps_reservations()
+            || self.maintenance.allocation.is_unreserved
+            || self.is_limited_by_floor();
         // Only the active segment may have deferred frames, because jobs read the files of sealed segments.
         let may_roll = self.maintenance.due.contains(DueJob::Seal) || self.maintenance.due.space.is_some();
-
-        // Without a sync for each append, a record is acknowledged once it is written.
-        self.options.is_synced
-            && bytes >= self.options.direct_bytes_min
-            && !(has_readers || may_lack_space || may_roll)
+        !(has_readers || may_lack_space || may_roll)
     }
 
     /// Keeps the frames for the next sync. Call it before they are published.

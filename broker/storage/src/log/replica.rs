@@ -67,7 +67,7 @@ impl Log {
         }
         self.gate_catch_up_frames(&headers)?;
 
-        if self.may_defer(bytes) {
+        if self.may_defer(&*file, bytes) {
             self.defer(frames);
         } else {
             self.write_frames(&*file, frames)?;

@@ -101,6 +101,26 @@ fn a_failed_write_poisons_the_log_and_readers_keep_its_frames() {
 }
 
 #[test]
+fn a_full_copy_on_write_disk_only_refuses_the_append() {
+    let leader = leader_log(&LENS);
+    let disk = SimDisk::new(2);
+    disk.set_keeps_reservations(false);
+    let mut follower = Harness::new(disk, options(2));
+    append(&mut follower, &leader.frames[..1]);
+    follower.commit();
+
+    follower.disk.inject(Fault::WriteFindsNoSpace { nth: 1 });
+    let refused = append_frames(&mut follower.log, &leader.frames[1..3]);
+    assert_eq!(refused, Err(AppendErrorKind::DiskFull.into()));
+    assert_eq!(follower.log.run_jobs(SYNC).poisoned, None);
+
+    append(&mut follower, &leader.frames[1..]);
+    follower.commit();
+    follower.restart(|disk| disk.crash(&CrashOptions::default()));
+    assert_eq!(follower.log.chain(), leader.log.chain());
+}
+
+#[test]
 fn a_truncation_waits_for_deferred_frames() {
     let leader = leader_log(&LENS);
     let mut follower = follower_with_deferred_frames(2, &leader);

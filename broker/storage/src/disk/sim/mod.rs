@@ -67,6 +67,7 @@ struct State {
     capacity: Option<u64>,
     is_full_when_synced: bool,
     has_barrier: bool,
+    keeps_reservations: bool,
     /// Counts the failed write-backs of all files.
     write_back_failures: u64,
     failures_seen_by_barriers: u64,
@@ -104,6 +105,7 @@ impl SimDisk {
             capacity: None,
             is_full_when_synced: false,
             has_barrier: true,
+            keeps_reservations: true,
             write_back_failures: 0,
             failures_seen_by_barriers: 0,
             process: 0,
@@ -138,6 +140,11 @@ impl SimDisk {
     /// Sets whether the disk has a [`Barrier`], as it does at first.
     pub fn set_has_barrier(&self, has_barrier: bool) {
         self.lock_state().has_barrier = has_barrier;
+    }
+
+    /// Sets the result of [`DiskFile::keeps_reservations`], which is true at first. Only [`Fault::WriteFindsNoSpace`] breaks a reservation.
+    pub fn set_keeps_reservations(&self, keeps_reservations: bool) {
+        self.lock_state().keeps_reservations = keeps_reservations;
     }
 
     /// Injects a fault.
@@ -528,6 +535,10 @@ impl DiskFile for SimFile {
         };
         state.write(self.inode, position, &bytes[..kept as usize]);
         state.trace_operation(Operation::Write(self.path.clone(), position..position + len), ran)
+    }
+
+    fn keeps_reservations(&self) -> bool {
+        self.lock_state().is_ok_and(|state| state.keeps_reservations)
     }
 
     fn allocate(&self, end: u64) -> io::Result<()> {
