@@ -3,6 +3,9 @@
 use bytes::{Bytes, BytesMut};
 
 const BLOCK_BYTES: usize = 64 * 1024;
+/// A longer part gets its own allocation. A schema may replace a value with a much shorter one, and the record's key would then keep
+/// the old value in memory, where the limit on the read-ahead does not count it.
+const SHARED_PART_BYTES_MAX: usize = 2 * 1024;
 
 /// A block stays allocated while any part of it is in use.
 #[derive(Default)]
@@ -13,15 +16,23 @@ pub(super) struct Arena {
 
 impl Arena {
     pub(super) fn copy(&mut self, bytes: &[u8]) -> Bytes {
-        self.make_room(bytes.len());
-        self.block.extend_from_slice(bytes);
-        self.block.split().freeze()
+        if bytes.len() > SHARED_PART_BYTES_MAX {
+            return Bytes::copy_from_slice(bytes);
+        }
+        let block = self.block_with_room(bytes.len());
+        block.extend_from_slice(bytes);
+        block.split().freeze()
     }
 
     /// Returns the text of a valid JSON string. Returns `None` for other JSON, and for a string with a `\u` escape.
     pub(super) fn unquote(&mut self, json: &str) -> Option<Bytes> {
         let mut rest = json.strip_prefix('"')?.strip_suffix('"')?.as_bytes();
-        self.make_room(rest.len());
+        let block = if rest.len() > SHARED_PART_BYTES_MAX {
+            &mut BytesMut::with_capacity(rest.len())
+        } else {
+            self.block_with_room(rest.len())
+        };
+
         while let Some(at) = memchr::memchr(b'\\', rest) {
             let unescaped = match rest.get(at + 1) {
                 Some(&byte @ (b'"' | b'\\' | b'/')) => byte,
@@ -31,22 +42,23 @@ impl Arena {
                 Some(b'r') => b'\r',
                 Some(b't') => b'\t',
                 _ => {
-                    self.block.clear();
+                    block.clear();
                     return None;
                 }
             };
-            self.block.extend_from_slice(&rest[..at]);
-            self.block.extend_from_slice(&[unescaped]);
+            block.extend_from_slice(&rest[..at]);
+            block.extend_from_slice(&[unescaped]);
             rest = &rest[at + 2..];
         }
-        self.block.extend_from_slice(rest);
-        Some(self.block.split().freeze())
+        block.extend_from_slice(rest);
+        Some(block.split().freeze())
     }
 
-    fn make_room(&mut self, bytes: usize) {
+    fn block_with_room(&mut self, bytes: usize) -> &mut BytesMut {
         if self.block.capacity() < bytes {
-            self.block = BytesMut::with_capacity(bytes.max(BLOCK_BYTES));
+            self.block = BytesMut::with_capacity(BLOCK_BYTES);
         }
+        &mut self.block
     }
 }
 
@@ -55,6 +67,17 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    #[test]
+    fn a_key_keeps_no_long_value_in_memory() {
+        let mut arena = Arena::default();
+        let key = arena.copy(b"key");
+        let long = "v".repeat(SHARED_PART_BYTES_MAX + 1);
+        let copied = arena.copy(long.as_bytes());
+        let unquoted = arena.unquote(&format!("\"{long}\"")).expect("a valid string");
+        assert!(copied == long && unquoted == long);
+        assert!(copied.is_unique() && unquoted.is_unique() && !key.is_unique());
+    }
 
     proptest! {
         #[test]
