@@ -1,13 +1,18 @@
 //! The clock is paused, so a sleep only lets the other tasks run until they all wait.
 
 use std::assert_matches;
+use std::ops::Range;
 
-use quire_archive::{MemoryBucket, ObjectBuilder, store_manifest, store_page};
+use bytes::Bytes;
+use quire_archive::names::ObjectName;
+use quire_archive::{MemoryBucket, ObjectBuilder, ObjectEntry, store_manifest, store_page};
 use quire_protocol::archive::ArchiveHead;
 use quire_protocol::batch::{BatchBuilder, BatchHeader, Compression, Record};
 use quire_protocol::frame::{Chain, Digest, FrameHeader, FrameSeed, Placement};
 use quire_protocol::transaction::IsolationLevel::ReadCommitted;
-use quire_protocol::{ErrorCode, LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition};
+use quire_protocol::{
+    ErrorCode, LeaderEpoch, Offset, PartitionIndex, TimeRange, Timestamp, TopicId, TopicPartition,
+};
 use quire_storage::Slice;
 
 use super::*;
@@ -21,41 +26,79 @@ async fn archive(
     value_len: usize,
     cache_bytes: usize,
 ) -> (Arc<MemoryBucket>, ArchivedLog) {
-    let seed = FrameSeed::new(TopicPartition { topic: TopicId([1; 16]), partition: PartitionIndex(0) });
-    let (bucket, mut manifest) = (Arc::new(MemoryBucket::new()), Manifest::default());
-    for first in (0..objects).map(|index| index * blocks) {
+    let objects = (0..objects).map(|index| index * blocks).map(|first| {
         let mut object = ObjectBuilder::new(Offset(first), 1);
-        (first..first + blocks).for_each(|offset| object.push(&frame(seed, offset, value_len), &[]));
-        let (parts, entry) = object.finish(format!("{first}.frames").into());
+        for offset in first..first + blocks {
+            object.push(&frame(Offset(offset), Compression::None, value_len, &[offset as i64]), &[]);
+        }
+        object.finish(format!("{first}.frames").into())
+    });
+    upload(objects.collect(), cache_bytes).await
+}
+
+/// Archives a block for each pair of timestamps, in objects of ten blocks whose names have time bounds.
+async fn archive_with_times(blocks: &[[i64; 2]]) -> (Arc<MemoryBucket>, ArchivedLog) {
+    let objects = blocks.chunks(10).zip(0..).map(|(blocks, index)| {
+        let mut object = ObjectBuilder::new(Offset(20 * index), 1);
+        for times in blocks {
+            object.push(&frame(object.end(), Compression::Lz4, 1000, times), &[]);
+        }
+        let name =
+            ObjectName { kind: object.kind(), generation: 1, leader_epoch: LeaderEpoch(0), random: u64::MAX };
+        object.finish(name.under("c/"))
+    });
+    upload(objects.collect(), 256 * MIB).await
+}
+
+/// Stores the objects and their manifest, with the first half of them in a page.
+async fn upload(
+    objects: Vec<(Vec<Bytes>, ObjectEntry)>,
+    cache_bytes: usize,
+) -> (Arc<MemoryBucket>, ArchivedLog) {
+    let bucket = Arc::new(MemoryBucket::new());
+    let mut manifest = Manifest::default();
+    for (parts, entry) in objects {
         bucket.put(&entry.name, parts).await.expect("no faults");
         manifest.objects.push(entry);
     }
-    let page = Page { objects: manifest.objects.drain(..objects as usize / 2).collect() };
-    manifest.pages.push(store_page(&*bucket, "page".into(), &page).await.expect("no faults"));
-    let (stored, end) = (store_manifest(&*bucket, "manifest".into(), &manifest).await.ok(), manifest.end());
+    let paged = manifest.objects.len() / 2;
+    if paged > 0 {
+        let page = Page { objects: manifest.objects.drain(..paged).collect() };
+        manifest.pages.push(store_page(&*bucket, "page".into(), &page).await.expect("no faults"));
+    }
+
+    let stored = store_manifest(&*bucket, "manifest".into(), &manifest).await.ok();
+    let end = manifest.end();
     let head = Arc::new(ArchiveHead { manifest: stored, end, ..ArchiveHead::default() });
     let reader = ArchiveReader::new(Some(bucket.clone()), cache_bytes, 0);
-    (bucket, ArchivedLog { account: reader.open_account("a"), reader, seed, head, end })
+    (bucket, ArchivedLog { account: reader.open_account("a"), reader, seed: seed(), head, end })
 }
 
-fn frame(seed: FrameSeed, offset: u64, value_len: usize) -> Slice {
-    let mut builder = BatchBuilder::new(Compression::None);
+fn seed() -> FrameSeed {
+    FrameSeed::new(TopicPartition { topic: TopicId([1; 16]), partition: PartitionIndex(0) })
+}
+
+/// Returns a frame with a record for each timestamp.
+fn frame(base_offset: Offset, compression: Compression, value_len: usize, times: &[i64]) -> Slice {
+    let mut builder = BatchBuilder::new(compression);
     let record = Record { value: Some(vec![0; value_len].into()), ..Record::default() };
-    builder.push(&record, Timestamp(offset as i64)).expect("it fits");
+    for time in times {
+        builder.push(&record, Timestamp(*time)).expect("it fits");
+    }
     let mut batch = builder.finish().expect("it fits").to_vec();
     let placement = Placement {
-        base_offset: Offset(offset),
+        base_offset,
         leader_epoch: LeaderEpoch(0),
         append_time: Timestamp(0),
         durable_floor: Offset::ZERO,
         digest: Digest::Crc32c,
     };
     let header = BatchHeader::parse(&batch).expect("it is valid");
-    let header = FrameHeader::seal(seed, &Chain::START, placement, &header, &mut batch);
+    let header = FrameHeader::seal(seed(), &Chain::START, placement, &header, &mut batch);
     Slice {
         frames: vec![[&header.encode()[..], &batch].concat().into()],
         bytes: header.frame_len(),
-        next_offset: Offset(offset + 1),
+        next_offset: header.next_offset(),
     }
 }
 
@@ -77,6 +120,31 @@ async fn read(
         assert!(log.reader.memory_bytes().is_some_and(|(size, used)| used <= size));
     }
     Ok(())
+}
+
+async fn last_candidate(log: &ArchivedLog, times: &Range<i64>, before: Offset) -> Option<Candidate> {
+    let times = TimeRange { from: Some(Timestamp(times.start)), until: Some(Timestamp(times.end)) };
+    log.last_candidate(times, Offset::ZERO..before).await.expect("intact")
+}
+
+/// Downloads every block that may have a record in the range. Returns the blocks' numbers in order, and the count of all downloads.
+async fn download_range(blocks: &[[i64; 2]], times: Range<i64>) -> (Vec<u64>, u64) {
+    let (bucket, log) = archive_with_times(blocks).await;
+    let mut numbers = Vec::new();
+    let mut before = log.end;
+    while let Some(candidate) = last_candidate(&log, &times, before).await {
+        let Candidate::Block { end } = candidate else { panic!("every object has bounds") };
+        let (block, _held) =
+            log.find_block(Offset(end.0 - 1), None).await.expect("intact").expect("it is listed");
+        before = block.offsets().start;
+        numbers.insert(0, before.0 / 2);
+    }
+    (numbers, bucket.counts().gets)
+}
+
+/// Returns the timestamps of 100 blocks, which start a second apart.
+fn rising_times() -> Vec<[i64; 2]> {
+    (0..100).map(|second| [1000 * second, 1000 * second + 500]).collect()
 }
 
 async fn settle() {
@@ -187,6 +255,53 @@ async fn a_lookup_by_time_downloads_one_block() {
             (expected, requests)
         );
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_short_time_range_downloads_at_most_one_block_too_many() {
+    let blocks = rising_times();
+    // The other downloads are the manifest, a footer and, for the older half, the page.
+    assert_eq!(download_range(&blocks, 72_000..74_000).await, (vec![72, 73, 74], 3 + 2));
+    assert_eq!(download_range(&blocks, 12_000..14_000).await, (vec![12, 13, 14], 3 + 3));
+    assert_eq!(download_range(&blocks, 70_000..70_500).await, (vec![70], 1 + 2));
+    assert_eq!(download_range(&blocks, 49_000..51_001).await, (vec![49, 50, 51], 3 + 4));
+    assert_eq!(download_range(&blocks, 100_000..200_000).await, (vec![], 1));
+    assert_eq!(download_range(&blocks[50..], 0..50_000).await, (vec![], 2));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_late_record_costs_downloads_only_in_its_own_object() {
+    let mut blocks = rising_times();
+    blocks[75][1] = 73_900;
+    assert_eq!(download_range(&blocks, 72_000..74_000).await, (Vec::from_iter(72..=76), 5 + 2));
+
+    let mut blocks = rising_times();
+    blocks[85][1] = 12_200;
+    let expected = Vec::from_iter((12..=14).chain(80..90));
+    assert_eq!(download_range(&blocks, 12_000..14_000).await, (expected, 13 + 4));
+    assert_eq!(download_range(&blocks, 2000..4000).await, (vec![2, 3, 4], 3 + 3));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_time_range_misses_no_late_record() {
+    for late in [-1, 0, 999, 5499, 5500, 6499, 6484, 6485, 7499, 1 << 50] {
+        for first in [5000, 1 << 40] {
+            let blocks = [[first, 5500], [6000, 6500], [7500, late], [8000, 8500]];
+            let (_bucket, log) = archive_with_times(&blocks).await;
+            for (&time, offset) in blocks.as_flattened().iter().zip(0..) {
+                let found = last_candidate(&log, &(time..time + 1), log.end).await;
+                let end = found.map(|(Candidate::Block { end } | Candidate::Unbounded { end })| end);
+                assert!(end > Some(Offset(offset)), "{blocks:?} {time}");
+            }
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_object_without_time_bounds_may_have_any_earlier_record() {
+    let (bucket, log) = archive(10, 10, 1, 256 * MIB).await;
+    assert_eq!(last_candidate(&log, &(5..6), log.end).await, Some(Candidate::Unbounded { end: log.end }));
+    assert_eq!(bucket.counts().gets, 1);
 }
 
 #[tokio::test(start_paused = true)]
