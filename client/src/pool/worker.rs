@@ -59,7 +59,8 @@ where
 {
     let group: Arc<str> = group.into();
     Box::new(move |records| {
-        let (handler, group) = (handler.clone(), Arc::clone(&group));
+        let handler = handler.clone();
+        let group = Arc::clone(&group);
         Box::pin(async move {
             let started = Instant::now();
             let (indexes, attempts): (Vec<_>, Vec<_>) = (0..records.len())

@@ -284,7 +284,8 @@ impl Session {
         incarnation: Incarnation,
         actions: &mut Vec<Action>,
     ) {
-        let (mut revoked, mut missing) = (BTreeSet::new(), Partitions::new());
+        let mut revoked = BTreeSet::new();
+        let mut missing = Partitions::new();
         for id in ids {
             match (self.owned.get_mut(&id), self.assigned.get(&id)) {
                 (Some(ownership @ PartitionOwnership::Reading), None) => {

@@ -423,7 +423,9 @@ impl<'a> ProduceRun<'a> {
                 // A dump's partitions say nothing about keys that are encoded again.
                 let follows_dump =
                     placement.depends_on_dump(args) && !encoder.parts().contains(&RecordPart::Key);
-                let (name, parts, keep_cr) = (source.name, encoder.parts(), args.keep_cr);
+                let name = source.name;
+                let parts = encoder.parts();
+                let keep_cr = args.keep_cr;
                 let complete = completion(name.clone(), args, encoder);
                 let mut records = match format {
                     InputFormat::Lines(format) => ReadAhead::start(source.reader, move |reader| {
@@ -582,9 +584,9 @@ impl<'a> ProduceRun<'a> {
             self.on_delivery(line, arrived);
         }
 
-        let (records, started) = (self.account.records, self.started);
+        let records = self.account.records;
         self.progress.set_position_with(self.stored_bytes_read.load(Ordering::Relaxed), || {
-            let per_second = records as f64 / started.elapsed().as_secs_f64();
+            let per_second = records as f64 / self.started.elapsed().as_secs_f64();
             format!("{} acknowledged, {}/s", counted(records, "record"), thousands(per_second as u64))
         });
     }

@@ -34,7 +34,8 @@ pub(super) async fn of_file(args: &ProduceArgs) -> Result<DumpLayout, Failure> {
 
 /// Reads the start of a pipe. `records` keeps all its records.
 pub(super) async fn of_pipe(records: &mut ReadAhead) -> DumpLayout {
-    let (mut layout, mut count) = (DumpLayout::new(), 0);
+    let mut layout = DumpLayout::new();
+    let mut count = 0;
     let mut next = records.peek_chunk().await;
     let deadline = Instant::now() + PIPE_WAIT_MAX;
     while let Some(chunk) = next {
