@@ -44,12 +44,13 @@ thread_local! {
 /// The datagrams that a task has sent during one poll, and that are not flushed yet.
 #[derive(Debug, Default)]
 struct PollBuffer {
-    held: Option<(Arc<dyn AsyncUdpSocket>, Burst)>,
+    /// Boxed, because the buffer moves twice in each poll and is nearly always empty.
+    held: Option<Box<(Arc<dyn AsyncUdpSocket>, Burst)>>,
 }
 
 impl PollBuffer {
     fn send(&mut self, socket: &Arc<dyn AsyncUdpSocket>, transmit: &Transmit<'_>) -> io::Result<()> {
-        if let Some((holder, burst)) = &mut self.held
+        if let Some((holder, burst)) = self.held.as_deref_mut()
             && Arc::ptr_eq(holder, socket)
             && burst.add(transmit)
         {
@@ -57,7 +58,7 @@ impl PollBuffer {
         }
         self.flush()?;
         match Burst::start(transmit, socket.max_transmit_segments()) {
-            Some(burst) => self.held = Some((Arc::clone(socket), burst)),
+            Some(burst) => self.held = Some(Box::new((Arc::clone(socket), burst))),
             None => socket.try_send(transmit)?,
         }
         Ok(())
@@ -65,7 +66,7 @@ impl PollBuffer {
 
     /// Sends the burst. Keeps it only if the socket's buffer is full.
     fn flush(&mut self) -> io::Result<()> {
-        let Some((socket, burst)) = &self.held else { return Ok(()) };
+        let Some((socket, burst)) = self.held.as_deref() else { return Ok(()) };
         let sent = socket.try_send(&burst.transmit());
         if !sent.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock) {
             self.held = None;
@@ -74,7 +75,7 @@ impl PollBuffer {
     }
 
     fn expects_more(&self) -> bool {
-        self.held.as_ref().is_some_and(|(_, burst)| burst.expects_more())
+        self.held.as_deref().is_some_and(|(_, burst)| burst.expects_more())
     }
 }
 
@@ -116,7 +117,7 @@ impl Driver {
     /// Sends the burst, or waits for room. After any other error it is lost, as on a network.
     fn flush_or_wait(&mut self, context: &mut Context<'_>) {
         while self.buffer.flush().is_err()
-            && let Some((socket, _)) = &self.buffer.held
+            && let Some((socket, _)) = self.buffer.held.as_deref()
         {
             let writable = self.writable.insert(Arc::clone(socket).create_io_poller());
             match writable.as_mut().poll_writable(context) {

@@ -1,9 +1,10 @@
 //! The UDP socket under an endpoint.
 //!
-//! It differs from quinn's own in three ways:
+//! It differs from quinn's own in four ways:
 //! - quinn passes ten datagrams at once, and the kernel accepts 64 KiB per call. Larger datagrams are sent in
 //!   several calls.
 //! - A receive call that does not fill its buffers has drained the socket. No further call confirms that.
+//! - A receive call prepares only about as many buffers as recent calls have filled.
 //! - A send does not wake the runtime that receives; see `readiness`.
 
 use std::fmt;
@@ -11,6 +12,7 @@ use std::io::{self, IoSliceMut};
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll, ready};
 
 use quinn::udp::{BATCH_SIZE, RecvMeta, Transmit, UdpSocketState};
@@ -25,6 +27,8 @@ pub(crate) const SEND_BYTES_MAX: usize = 65_487;
 const GRO_BYTES_MAX: usize = 64 * 1024;
 /// The smallest socket buffer to ask for (bytes). The default receive buffer of macOS is not much smaller.
 const BUFFER_BYTES_MIN: usize = 1024 * 1024;
+/// A receive call has room for at least this many messages, if the operating system returns several.
+const RECEIVE_BATCH_MIN: usize = 4;
 
 /// Wraps a bound socket for an endpoint. Must be called on a tokio runtime.
 ///
@@ -32,7 +36,11 @@ const BUFFER_BYTES_MIN: usize = 1024 * 1024;
 /// If a socket option cannot be set, or the runtime cannot register the socket.
 pub fn socket(bound: std::net::UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>> {
     let state = UdpSocketState::new((&bound).into())?;
-    Ok(Arc::new(Socket { io: WatchedSocket::new(bound)?, state }))
+    Ok(Arc::new(Socket {
+        io: WatchedSocket::new(bound)?,
+        state,
+        receive_batch: AtomicUsize::new(RECEIVE_BATCH_MIN),
+    }))
 }
 
 /// Requests a large socket buffer through `set`. Linux caps a size above its limit. macOS rejects it and
@@ -54,6 +62,8 @@ pub fn enlarge_buffer(mut set: impl FnMut(usize) -> io::Result<()>) -> io::Resul
 struct Socket {
     io: WatchedSocket,
     state: UdpSocketState,
+    /// How many messages the next receive call has room for.
+    receive_batch: AtomicUsize,
 }
 
 impl AsyncUdpSocket for Socket {
@@ -71,19 +81,17 @@ impl AsyncUdpSocket for Socket {
         buffers: &mut [IoSliceMut<'_>],
         meta: &mut [RecvMeta],
     ) -> Poll<io::Result<usize>> {
+        let batch = self.receive_batch.load(Ordering::Relaxed).min(buffers.len()).min(BATCH_SIZE);
         let mut count = 0;
         while count == 0 {
             // `WouldBlock` makes tokio wait for the next datagram. Other errors are about datagrams that were sent, and QUIC has timeouts.
             let received = self.io.poll_receive(context, || {
-                count = self.state.recv(self.io.socket().into(), buffers, meta)?;
-                if count < buffers.len().min(BATCH_SIZE) {
-                    Err(io::ErrorKind::WouldBlock.into())
-                } else {
-                    Ok(())
-                }
+                count = self.state.recv(self.io.socket().into(), &mut buffers[..batch], meta)?;
+                if count < batch { Err(io::ErrorKind::WouldBlock.into()) } else { Ok(()) }
             });
             ready!(received)?;
         }
+        self.receive_batch.store((4 * count).max(RECEIVE_BATCH_MIN), Ordering::Relaxed);
         Poll::Ready(Ok(count))
     }
 
@@ -261,7 +269,17 @@ mod tests {
     #[tokio::test]
     async fn no_datagram_is_left_in_the_socket() {
         let (from, to) = (bind_test_socket(), bind_test_socket());
-        for burst in [1, BATCH_SIZE - 1, BATCH_SIZE, BATCH_SIZE + 1, 2 * BATCH_SIZE + 1, 1] {
+        for burst in [
+            1,
+            RECEIVE_BATCH_MIN,
+            1,
+            RECEIVE_BATCH_MIN + 1,
+            BATCH_SIZE - 1,
+            BATCH_SIZE,
+            BATCH_SIZE + 1,
+            2 * BATCH_SIZE + 1,
+            1,
+        ] {
             for number in 0..burst {
                 send(&from, &test_transmit(to.local_addr().expect("bound"), &[number as u8], None)).await;
             }
