@@ -26,8 +26,8 @@ impl CheckedFrame {
     }
 
     /// Adds the leader's lower bound on the timestamps of the frame's records, which spares the log a walk of them.
-    pub fn with_lowest_timestamp(self, lowest_timestamp: Option<Timestamp>) -> CheckedFrame {
-        CheckedFrame { lowest_timestamp, ..self }
+    pub fn set_lowest_timestamp(&mut self, lowest_timestamp: Option<Timestamp>) {
+        self.lowest_timestamp = lowest_timestamp;
     }
 
     /// The frame's header.

@@ -282,9 +282,13 @@ impl FollowerRole {
                     if !self.is_in_sync {
                         core.shared.set_leader_high_watermark(high_watermark);
                     }
-                    self.queued.extend(
-                        frames.0.into_iter().map(|frame| frame.with_lowest_timestamp(lowest_timestamp)),
-                    );
+                    let FetchedFrames(mut frames) = frames;
+                    frames.iter_mut().for_each(|frame| frame.set_lowest_timestamp(lowest_timestamp));
+                    match self.queued.is_empty() {
+                        // The queue takes over the vector, so no frame is copied.
+                        true => self.queued = frames.into(),
+                        false => self.queued.extend(frames),
+                    }
                     self.watermarks = Some((high_watermark, log_start));
                 }
             }
@@ -543,9 +547,10 @@ impl FollowerRole {
                 if is_catching_up {
                     core.log.age_by_append_times();
                 }
-                for frame in self.queued.drain(..count) {
+                for frame in self.queued.range(..count) {
                     core.producers.replay(frame.header(), frame.batch());
                 }
+                self.queued.drain(..count);
                 if let Some(window) = &mut self.window {
                     window.on_appended(now.time, bytes);
                 }

@@ -90,7 +90,8 @@ fn replicate(leader: &Log, is_announced: bool) -> Log {
             FrameSeed::new(test_partition()),
             &mut Bytes::from(slice.frames.concat()),
         );
-        let frames = [frame.expect("it is intact").with_lowest_timestamp(lowest)];
+        let mut frames = [frame.expect("it is intact")];
+        frames[0].set_lowest_timestamp(lowest);
         while follower.append_checked_frames(&frames).is_err() {
             follower.run_jobs(SYNC);
         }
