@@ -3,7 +3,6 @@
 //! A mailbox is bounded by the number of slots: repeated updates of one slot are merged. Frames and progress wake the task only at the end
 //! of a shard's round, so that all partitions share their packets.
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,6 +12,7 @@ use bytes::Bytes;
 use quire_protocol::replicate::{Follow, FollowerMessage, LeaderMessage, Progress};
 use quire_protocol::sync::lock;
 use quire_protocol::{BrokerId, ErrorCode, LeaderEpoch, Offset, TopicPartition, limits};
+use rustc_hash::FxHashMap;
 use tokio::sync::Notify;
 
 use crate::disk_health::{DiskHealth, MeanTime};
@@ -25,6 +25,8 @@ pub struct Downlink {
     follower: BrokerId,
     mailbox: Mutex<ForFollower>,
     wake: Notify,
+    /// Nearly every progress report adds credit, so only a task that lacks credit waits for this.
+    credit_wake: Notify,
     is_closed: AtomicBool,
     /// The leaders' waits for this follower's acknowledgements.
     pub(crate) waits: Arc<MeanTime>,
@@ -54,11 +56,11 @@ pub struct ForFollower {
     /// Responses to follow requests, and tombstone limits, in order.
     pub answers: Vec<SlotMessage>,
     /// Slots whose log end, log start or high watermark changed, each with its last appended frames if they are at hand.
-    pub moved: BTreeMap<u32, Option<RecentFrames>>,
+    pub moved: FxHashMap<u32, Option<RecentFrames>>,
     /// The bytes of frames that were added to `moved`.
     recent_bytes: usize,
     /// Additional bytes that the follower allows to be sent, by the partition's number on the stream.
-    pub credit: BTreeMap<u32, u64>,
+    pub credit: FxHashMap<u32, u64>,
     /// The stream's numbers for the partitions whose follow requests were cancelled.
     pub forgotten: Vec<u32>,
 }
@@ -71,6 +73,15 @@ impl ForFollower {
             && self.credit.is_empty()
             && self.forgotten.is_empty()
     }
+
+    fn clear(&mut self) {
+        let ForFollower { answers, moved, recent_bytes, credit, forgotten } = self;
+        answers.clear();
+        moved.clear();
+        *recent_bytes = 0;
+        credit.clear();
+        forgotten.clear();
+    }
 }
 
 impl Downlink {
@@ -80,6 +91,7 @@ impl Downlink {
             follower,
             mailbox: Mutex::default(),
             wake: Notify::new(),
+            credit_wake: Notify::new(),
             is_closed: AtomicBool::new(false),
             waits: Arc::default(),
         }
@@ -139,7 +151,7 @@ impl Downlink {
             *granted = granted.saturating_add(credit.into());
         }
         drop(mailbox);
-        self.wake.notify_one();
+        self.credit_wake.notify_one();
     }
 
     /// Cancels the follow request that has the number `slot` on this stream.
@@ -158,9 +170,20 @@ impl Downlink {
         std::mem::take(&mut *self.lock())
     }
 
-    /// Waits until new messages for the follower may be available.
+    /// Like [`Downlink::take`], but replaces the contents of `taken`, whose memory the mailbox uses next.
+    pub(crate) fn take_into(&self, taken: &mut ForFollower) {
+        taken.clear();
+        std::mem::swap(&mut *self.lock(), taken);
+    }
+
+    /// Waits until new messages for the follower may be available. Added credit does not end this wait.
     pub async fn changed(&self) {
         self.wake.notified().await;
+    }
+
+    /// Waits until the follower may have added credit.
+    pub async fn credit_added(&self) {
+        self.credit_wake.notified().await;
     }
 
     /// Marks the stream as closed.
@@ -188,7 +211,7 @@ pub struct Uplink {
 #[derive(Debug, Default)]
 struct ForLeader {
     requests: Vec<FollowerMessage>,
-    progress: BTreeMap<u32, Progress>,
+    progress: FxHashMap<u32, Progress>,
     is_wanted: bool,
 }
 
@@ -209,11 +232,10 @@ impl Uplink {
 
     /// Queues a progress report, merging it with an unsent one for the same slot. [`Uplink::flush`] must follow.
     pub(crate) fn queue_progress(&self, progress: Progress) {
-        let mut mailbox = self.lock();
-        let earlier = mailbox.progress.insert(progress.slot, progress);
-        if let (Some(earlier), Some(entry)) = (earlier, mailbox.progress.get_mut(&progress.slot)) {
-            entry.credit = entry.credit.saturating_add(earlier.credit);
-        }
+        let merge = |unsent: &mut Progress| {
+            *unsent = Progress { credit: progress.credit.saturating_add(unsent.credit), ..progress };
+        };
+        self.lock().progress.entry(progress.slot).and_modify(merge).or_insert(progress);
     }
 
     /// Wakes the stream's task if progress reports wait.
@@ -245,10 +267,15 @@ impl Uplink {
     pub fn take(&self) -> Vec<FollowerMessage> {
         let mut mailbox = self.lock();
         let mut messages = std::mem::take(&mut mailbox.requests);
-        let progress: Vec<_> = std::mem::take(&mut mailbox.progress).into_values().collect();
+        let mut progress = Vec::from_iter(mailbox.progress.values().copied());
+        mailbox.progress.clear();
         drop(mailbox);
-        let vectors = progress.chunks(limits::PROGRESS_ENTRIES_MAX);
-        messages.extend(vectors.map(|entries| FollowerMessage::Progress(entries.to_vec())));
+
+        progress.sort_unstable_by_key(|entry| entry.slot);
+        while !progress.is_empty() {
+            let rest = progress.split_off(progress.len().min(limits::PROGRESS_ENTRIES_MAX));
+            messages.push(FollowerMessage::Progress(std::mem::replace(&mut progress, rest)));
+        }
         messages
     }
 
@@ -294,6 +321,24 @@ mod tests {
     }
 
     #[test]
+    fn many_progress_reports_are_split_into_vectors_within_the_limit() {
+        let uplink = Uplink::new(BrokerId(1));
+        let entry = |slot| Progress { slot, credit: 0, log_end: Offset(1), durable_end: Offset(1) };
+        let entries = Vec::from_iter((0..=limits::PROGRESS_ENTRIES_MAX as u32).map(entry));
+        entries.iter().for_each(|entry| uplink.queue_progress(*entry));
+        let (full, rest) = entries.split_at(limits::PROGRESS_ENTRIES_MAX);
+        assert_eq!(uplink.take(), [full, rest].map(|part| FollowerMessage::Progress(part.to_vec())));
+    }
+
+    #[test]
+    fn credit_wakes_only_a_stream_that_waits_for_credit() {
+        let downlink = Downlink::new(BrokerId(1));
+        downlink.add_credit([(3, 100)].into_iter());
+        assert_eq!(downlink.changed().now_or_never(), None);
+        assert_eq!(downlink.credit_added().now_or_never(), Some(()));
+    }
+
+    #[test]
     fn only_a_flush_with_news_wakes_a_stream() {
         let downlink = Downlink::new(BrokerId(1));
         let uplink = Uplink::new(BrokerId(2));
@@ -318,8 +363,8 @@ mod tests {
         downlink.mark_moved(3, None);
         downlink.add_credit([(3, 100), (3, 50), (4, 0)].into_iter());
         let taken = downlink.take();
-        assert_eq!(taken.moved, BTreeMap::from([(3, None)]));
-        assert_eq!(taken.credit, BTreeMap::from([(3, 150)]));
+        assert_eq!(taken.moved, FxHashMap::from_iter([(3, None)]));
+        assert_eq!(taken.credit, FxHashMap::from_iter([(3, 150)]));
         assert!(downlink.take().is_empty());
     }
 }

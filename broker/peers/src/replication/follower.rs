@@ -3,6 +3,7 @@
 //! It sends the shard's mailbox to the leader, and passes the leader's messages to the shard, with every
 //! frame fully validated. It waits only for memory, which the shard returns as it appends.
 
+use std::pin::pin;
 use std::sync::{Arc, Mutex};
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -16,8 +17,9 @@ use quire_protocol::stream::StreamKind;
 use quire_protocol::sync::lock;
 use quire_protocol::{TopicPartition, limits};
 use quire_shard::{Event, FetchedFrames, Router, Uplink};
+use quire_transport::PollOnWake;
 use rustc_hash::FxHashMap;
-use tokio::io::{AsyncReadExt, BufReader};
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 
 use super::memory::FrameMemory;
 use crate::peers::Peers;
@@ -96,9 +98,11 @@ async fn run_stream(
     let slots = RequestedSlots::default();
     // Each read locks the connection, and a small message takes three. Large frames bypass the buffer.
     let mut recv = BufReader::new(recv);
+    let receiving = pin!(receive_all(uplink, &slots, shard, router, memory, &mut recv));
     let end = tokio::select! {
+        biased;
         end = send_all(uplink, &slots, &mut send) => end,
-        end = receive_all(uplink, &slots, shard, router, memory, &mut recv) => end,
+        end = PollOnWake::new(receiving) => end,
     };
     // Dropping the stream would look like an orderly end.
     let _ = send.reset(0u32.into());
@@ -210,6 +214,11 @@ async fn receive(
 }
 
 async fn read_exact(recv: &mut BufReader<RecvStream>, bytes: &mut [u8]) -> Result<(), StreamEnd> {
+    if let Some(buffered) = recv.buffer().get(..bytes.len()) {
+        bytes.copy_from_slice(buffered);
+        recv.consume(bytes.len());
+        return Ok(());
+    }
     recv.read_exact(bytes).await.map(drop).map_err(|error| StreamEnd::Lost(error.to_string()))
 }
 

@@ -12,7 +12,7 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quinn::{RecvStream, SendStream};
+use quinn::{RecvStream, SendStream, WriteError};
 use quire_protocol::frame::Chain;
 use quire_protocol::replicate::{FEATURE_LOWEST_TIMESTAMPS, FollowerMessage, LeaderMessage};
 use quire_protocol::stream::StreamError;
@@ -20,9 +20,10 @@ use quire_protocol::{BrokerId, Offset, limits};
 use quire_shard::feed::{Feed, Next, Requests, TooManyPartitions};
 use quire_shard::{Downlink, Partitions};
 use quire_storage::{ReadError, Slice};
+use quire_transport::PollOnWake;
 use tokio::io::{AsyncReadExt, BufReader};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 const WRITE_BUFFER_BYTES: usize = 1024 * 1024;
 /// The capacity that a stream keeps between writes for its messages and small frames.
@@ -54,9 +55,12 @@ pub async fn serve(
     if features & FEATURE_LOWEST_TIMESTAMPS == 0 {
         sending.feed.omit_lowest_timestamps();
     }
+    let receiving = pin!(receive_all(&link, &partitions, &mut recv));
+    let sending = pin!(sending.run());
     let end = tokio::select! {
-        end = receive_all(&link, &partitions, &mut recv) => end,
-        end = sending.run() => end,
+        biased;
+        end = PollOnWake::new(receiving) => end,
+        end = PollOnWake::new(sending) => end,
     };
     link.close();
     match end {
@@ -133,7 +137,8 @@ impl<'a> StreamSender<'a> {
     }
 
     async fn run(mut self) -> StreamEnd {
-        let mut chain_due = pin!(sleep(limits::CHAIN_SEND_INTERVAL));
+        let chain_timer = || PollOnWake::new(Box::pin(sleep(limits::CHAIN_SEND_INTERVAL)));
+        let mut chain_due = chain_timer();
         loop {
             self.feed.take(|partition| self.partitions.find_replica(partition).ok());
             self.look_up_deleted_times();
@@ -142,19 +147,19 @@ impl<'a> StreamSender<'a> {
             {
                 self.execute(next).await;
             }
-            self.seal_copied();
-            if !self.chunks.is_empty() {
-                self.bytes = 0;
-                let written = self.send.write_all_chunks(&mut self.chunks).await;
-                self.chunks.clear();
-                if written.is_err() {
-                    return StreamEnd::Gone;
-                }
+
+            let may_have_more = self.bytes >= WRITE_BUFFER_BYTES;
+            if self.bytes > 0 && self.write().await.is_err() {
+                return StreamEnd::Gone;
+            }
+            if may_have_more {
                 continue;
             }
+
+            // The mailbox comes last, because it may be ready every time.
             tokio::select! {
-                () = self.link.changed() => {}
-                Some(read) = self.cold.join_next() => match read {
+                biased;
+                Some(read) = self.cold.join_next(), if !self.cold.is_empty() => match read {
                     Ok((slot, read)) => {
                         if let Some(next) = self.feed.on_read(slot, read) {
                             self.execute(next).await;
@@ -162,22 +167,32 @@ impl<'a> StreamSender<'a> {
                     }
                     Err(_) => return StreamEnd::Gone,
                 },
-                Some(Ok((slot, found))) = self.chain.join_next() => {
+                Some(Ok((slot, found))) = self.chain.join_next(), if !self.chain.is_empty() => {
                     if let Some(message) = self.feed.chain(slot, found) {
                         self.queue_message(&message, Vec::new());
                     }
                 }
-                Some(found) = self.deleted_times.join_next() => {
+                Some(found) = self.deleted_times.join_next(), if !self.deleted_times.is_empty() => {
                     if let Ok(Some(message)) = found {
                         self.queue_message(&message, Vec::new());
                     }
                 }
                 () = &mut chain_due, if self.feed.is_used() => {
-                    chain_due.as_mut().reset(Instant::now() + limits::CHAIN_SEND_INTERVAL);
+                    chain_due = chain_timer();
                     self.look_up_chain();
                 }
+                () = self.link.credit_added(), if self.feed.awaits_credit() => {}
+                () = self.link.changed() => {}
             }
         }
+    }
+
+    async fn write(&mut self) -> Result<(), WriteError> {
+        self.seal_copied();
+        self.bytes = 0;
+        let written = self.send.write_all_chunks(&mut self.chunks).await;
+        self.chunks.clear();
+        written
     }
 
     async fn execute(&mut self, next: Next) {

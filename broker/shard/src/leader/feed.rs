@@ -3,7 +3,7 @@
 //! [`Feed`] empties the stream's mailbox and returns the next message to send or read to run. [`Requests`]
 //! turns the follower's messages into events for the shards.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -13,7 +13,7 @@ use quire_protocol::frame::Chain;
 use quire_protocol::replicate::{self, Follow, FollowerMessage, LeaderMessage};
 use quire_protocol::{ErrorCode, LeaderEpoch, Offset, Timestamp, TopicPartition, limits};
 use quire_storage::{LogReader, ReadError, Residency, Slice};
-use rustc_hash::FxHashMap;
+use rustc_hash::{FxHashMap, FxHashSet};
 
 use crate::event::{Event, SlotProgress};
 use crate::handle::PartitionHandle;
@@ -243,8 +243,10 @@ pub struct Feed {
     slots: PartitionSlots,
     /// Flow-control bytes granted for follow requests that are not accepted yet, by request number.
     early_credit: FxHashMap<u32, u64>,
-    /// The frames that came with the mailbox's last contents.
-    recent: BTreeMap<u32, Option<RecentFrames>>,
+    /// The slots that have frames to send, and no credit.
+    without_credit: FxHashSet<u32>,
+    /// The mailbox's last contents, which include the recent frames.
+    taken: ForFollower,
     /// Responses, which are sent before anything else.
     answers: VecDeque<LeaderMessage>,
     /// The stream's numbers for the partitions that are served next, round-robin.
@@ -270,7 +272,8 @@ impl Feed {
             cursors: FxHashMap::default(),
             slots: PartitionSlots::default(),
             early_credit: FxHashMap::default(),
-            recent: BTreeMap::new(),
+            without_credit: FxHashSet::default(),
+            taken: ForFollower::default(),
             answers: VecDeque::new(),
             queue: VecDeque::new(),
             cold_reads: 0,
@@ -297,30 +300,37 @@ impl Feed {
 
     /// Takes the pending messages for this stream; `find` looks up open partitions.
     pub fn take(&mut self, find: impl Fn(TopicPartition) -> Option<PartitionHandle>) {
-        let ForFollower { answers, moved, credit, forgotten, .. } = self.link.take();
-        for slot in forgotten {
+        let mut taken = std::mem::take(&mut self.taken);
+        self.link.take_into(&mut taken);
+        for &slot in &taken.forgotten {
             self.remove_slot(slot);
         }
-        for (slot, bytes) in credit {
+        for (&slot, &bytes) in &taken.credit {
             match self.cursors.get_mut(&slot) {
                 Some(cursor) => {
                     let bytes = i64::try_from(bytes).unwrap_or(i64::MAX);
                     let was_blocked = cursor.credit <= 0;
                     cursor.credit = cursor.credit.saturating_add(bytes);
                     if was_blocked {
+                        self.without_credit.remove(&slot);
                         self.enqueue(slot);
                     }
                 }
                 None => *self.early_credit.entry(slot).or_default() += bytes,
             }
         }
-        for answer in answers {
+        for answer in taken.answers.drain(..) {
             self.on_message(answer, &find);
         }
-        for slot in moved.keys() {
+        for slot in taken.moved.keys() {
             self.enqueue(*slot);
         }
-        self.recent = moved;
+        self.taken = taken;
+    }
+
+    /// Returns whether frames wait for credit. If so, call [`Feed::take`] after [`Downlink::credit_added`] too.
+    pub fn awaits_credit(&self) -> bool {
+        !self.without_credit.is_empty()
     }
 
     /// Returns the next action, or `None` until the mailbox has something or a read completes.
@@ -422,6 +432,7 @@ impl Feed {
         };
         if let Some(earlier) = self.slots.insert(slot, partition) {
             self.cursors.remove(&earlier);
+            self.without_credit.remove(&earlier);
             self.deleted_slots.remove(&earlier);
         }
         let cursor = Cursor {
@@ -444,6 +455,7 @@ impl Feed {
     fn remove_slot(&mut self, slot: u32) {
         self.early_credit.remove(&slot);
         self.cursors.remove(&slot);
+        self.without_credit.remove(&slot);
         self.deleted_slots.remove(&slot);
         self.slots.remove(slot);
     }
@@ -471,13 +483,17 @@ impl Feed {
         let reader = cursor.handle.reader();
         let end = reader.end_offset();
         let bytes_max = usize::try_from(cursor.credit).unwrap_or(0).min(limits::READ_BYTES_MAX);
-        if cursor.next >= end || bytes_max == 0 {
+        if cursor.next >= end {
+            return self.send_watermarks(slot);
+        }
+        if bytes_max == 0 {
+            self.without_credit.insert(slot);
             return self.send_watermarks(slot);
         }
         if self.is_evicted {
             return self.read_cold(slot, bytes_max, end);
         }
-        if let Some(RecentFrames { offsets, bytes }) = self.recent.get_mut(&slot).and_then(Option::take)
+        if let Some(RecentFrames { offsets, bytes }) = self.taken.moved.get_mut(&slot).and_then(Option::take)
             && offsets.start == cursor.next
             && bytes.len() <= bytes_max
         {

@@ -145,15 +145,17 @@ fn follower_without_credit_is_accepted_but_gets_no_frames() {
         events.into_iter().for_each(|(_, event)| rig.apply(event));
         rig.run_all();
         feed.take(|_| Some(rig.handle()));
-        std::iter::from_fn(|| feed.next()).collect::<Vec<_>>()
+        (std::iter::from_fn(|| feed.next()).collect::<Vec<_>>(), feed.awaits_credit())
     };
     let wanted = Follow { credit: 0, last_epoch: None, ..follow_request(2, 1, Offset::ZERO) };
-    let sent = exchange(&mut rig, FollowerMessage::Follow(wanted));
+    let (sent, awaits_credit) = exchange(&mut rig, FollowerMessage::Follow(wanted));
+    assert!(awaits_credit);
     let accepted = |next: &Next| matches!(next, Next::Send { message: LeaderMessage::Accepted { .. }, .. });
     assert_matches!(&sent[..], [Next::Send { message: LeaderMessage::Removals { .. }, .. }, last] if accepted(last));
     let ends = (Offset::ZERO, Offset::ZERO);
     let granted = Progress { slot: wanted.slot, credit: 10_000, log_end: ends.0, durable_end: ends.1 };
-    let sent = exchange(&mut rig, FollowerMessage::Progress(vec![granted]));
+    let (sent, awaits_credit) = exchange(&mut rig, FollowerMessage::Progress(vec![granted]));
+    assert!(!awaits_credit);
     let frames = |next: &Next| matches!(next, Next::Send { message: LeaderMessage::Frames { .. }, .. });
     assert!(sent.iter().any(frames), "{sent:?}");
 }
