@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quinn::{RecvStream, SendStream, WriteError};
+use quire_host::metadata_log::Metadata;
 use quire_protocol::frame::Chain;
 use quire_protocol::replicate::{FEATURE_LOWEST_TIMESTAMPS, FollowerMessage, LeaderMessage};
 use quire_protocol::stream::StreamError;
@@ -23,7 +24,9 @@ use quire_storage::{ReadError, Slice};
 use quire_transport::PollOnWake;
 use tokio::io::{AsyncReadExt, BufReader};
 use tokio::task::JoinSet;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::watermark_delay::WatermarkDelay;
 
 const WRITE_BUFFER_BYTES: usize = 1024 * 1024;
 /// The capacity that a stream keeps between writes for its messages and small frames.
@@ -43,6 +46,7 @@ enum StreamEnd {
 /// Serves a stream that `follower` opened, until it ends. `features` are those in its hello.
 pub async fn serve(
     partitions: Partitions,
+    metadata: Arc<dyn Metadata>,
     follower: BrokerId,
     features: u64,
     mut send: SendStream,
@@ -51,7 +55,7 @@ pub async fn serve(
     // Each read locks the connection, and a message takes three.
     let mut recv = BufReader::new(recv);
     let link = Arc::new(Downlink::measured(follower, partitions.health()));
-    let mut sending = StreamSender::new(&link, &partitions, &mut send);
+    let mut sending = StreamSender::new(&link, &partitions, &*metadata, &mut send);
     if features & FEATURE_LOWEST_TIMESTAMPS == 0 {
         sending.feed.omit_lowest_timestamps();
     }
@@ -102,6 +106,7 @@ async fn receive(recv: &mut BufReader<RecvStream>) -> Result<FollowerMessage, St
 struct StreamSender<'a> {
     link: &'a Downlink,
     partitions: &'a Partitions,
+    metadata: &'a dyn Metadata,
     send: &'a mut SendStream,
     feed: Feed,
     cold: JoinSet<(u32, Result<Slice, ReadError>)>,
@@ -114,17 +119,22 @@ struct StreamSender<'a> {
     /// The messages and small frames that follow `chunks`.
     copied: Vec<u8>,
     bytes: usize,
+    /// Whether the next write has other messages than high watermarks.
+    is_urgent: bool,
+    watermark_delay: WatermarkDelay,
 }
 
 impl<'a> StreamSender<'a> {
     fn new(
         link: &'a Arc<Downlink>,
         partitions: &'a Partitions,
+        metadata: &'a dyn Metadata,
         send: &'a mut SendStream,
     ) -> StreamSender<'a> {
         StreamSender {
             link,
             partitions,
+            metadata,
             send,
             feed: Feed::new(Arc::clone(link)),
             cold: JoinSet::new(),
@@ -133,12 +143,15 @@ impl<'a> StreamSender<'a> {
             chunks: Vec::new(),
             copied: Vec::new(),
             bytes: 0,
+            is_urgent: false,
+            watermark_delay: WatermarkDelay::default(),
         }
     }
 
     async fn run(mut self) -> StreamEnd {
         let chain_timer = || PollOnWake::new(Box::pin(sleep(limits::CHAIN_SEND_INTERVAL)));
         let mut chain_due = chain_timer();
+        let mut write_due = pin!(sleep_until(Instant::now()));
         loop {
             self.feed.take(|partition| self.partitions.find_replica(partition).ok());
             self.look_up_deleted_times();
@@ -149,7 +162,9 @@ impl<'a> StreamSender<'a> {
             }
 
             let may_have_more = self.bytes >= WRITE_BUFFER_BYTES;
-            if self.bytes > 0 && self.write().await.is_err() {
+            if let Some(until) = self.delay_write() {
+                write_due.as_mut().reset(until);
+            } else if self.bytes > 0 && self.write().await.is_err() {
                 return StreamEnd::Gone;
             }
             if may_have_more {
@@ -181,15 +196,29 @@ impl<'a> StreamSender<'a> {
                     chain_due = chain_timer();
                     self.look_up_chain();
                 }
+                () = &mut write_due, if self.bytes > 0 => {}
                 () = self.link.credit_added(), if self.feed.awaits_credit() => {}
                 () = self.link.changed() => {}
             }
         }
     }
 
+    /// Returns until when the queued messages wait for frames, if they do.
+    fn delay_write(&mut self) -> Option<Instant> {
+        if self.is_urgent || !(1..WRITE_BUFFER_BYTES).contains(&self.bytes) {
+            return None;
+        }
+        let until = self.watermark_delay.on_watermarks(Instant::now())?;
+
+        // Consumers read only from a follower that has a rack, and they wait for its high watermark.
+        let image = self.metadata.image();
+        image.broker(self.link.follower())?.rack.is_empty().then_some(until)
+    }
+
     async fn write(&mut self) -> Result<(), WriteError> {
         self.seal_copied();
         self.bytes = 0;
+        self.is_urgent = false;
         let written = self.send.write_all_chunks(&mut self.chunks).await;
         self.chunks.clear();
         written
@@ -233,6 +262,10 @@ impl<'a> StreamSender<'a> {
         let before = self.copied.len();
         message.encode(&mut self.copied);
         self.bytes += self.copied.len() - before + frame_bytes;
+        self.is_urgent |= !matches!(message, LeaderMessage::Watermarks { .. });
+        if frame_bytes > 0 {
+            self.watermark_delay.on_frames(Instant::now);
+        }
 
         if frame_bytes <= quire_transport::COPIED_BYTES_MAX {
             frames.iter().for_each(|bytes| self.copied.extend_from_slice(bytes));

@@ -13,6 +13,7 @@ mod proposals;
 mod repair;
 #[cfg(test)]
 mod tests;
+mod watermark_delay;
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -39,14 +40,14 @@ pub fn start(
 ) -> JoinHandle<()> {
     let task = ReplicationTask {
         broker: peers.own_id(),
-        metadata,
+        metadata: Arc::clone(&metadata),
         partitions: partitions.clone(),
         peers: peers.clone(),
         memory: FrameMemory::new(memory_bytes),
     };
     peers.register(request_kind!(Repair), partitions.clone(), repair::respond);
     peers.register_replicate_streams(move |from, features, send, recv| {
-        leader::serve(partitions.clone(), from, features, send, recv)
+        leader::serve(partitions.clone(), Arc::clone(&metadata), from, features, send, recv)
     });
     spawn(task.run(outgoing))
 }
