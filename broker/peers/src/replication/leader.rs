@@ -12,7 +12,8 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quinn::{RecvStream, SendStream};
+use quinn::{RecvStream, SendStream, WriteError};
+use quire_host::metadata_log::Metadata;
 use quire_protocol::frame::Chain;
 use quire_protocol::replicate::{FEATURE_LOWEST_TIMESTAMPS, FollowerMessage, LeaderMessage};
 use quire_protocol::stream::StreamError;
@@ -20,9 +21,12 @@ use quire_protocol::{BrokerId, Offset, limits};
 use quire_shard::feed::{Feed, Next, Requests, TooManyPartitions};
 use quire_shard::{Downlink, Partitions};
 use quire_storage::{ReadError, Slice};
+use quire_transport::PollOnWake;
 use tokio::io::{AsyncReadExt, BufReader};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::watermark_delay::WatermarkDelay;
 
 const WRITE_BUFFER_BYTES: usize = 1024 * 1024;
 /// The capacity that a stream keeps between writes for its messages and small frames.
@@ -42,6 +46,7 @@ enum StreamEnd {
 /// Serves a stream that `follower` opened, until it ends. `features` are those in its hello.
 pub async fn serve(
     partitions: Partitions,
+    metadata: Arc<dyn Metadata>,
     follower: BrokerId,
     features: u64,
     mut send: SendStream,
@@ -50,13 +55,16 @@ pub async fn serve(
     // Each read locks the connection, and a message takes three.
     let mut recv = BufReader::new(recv);
     let link = Arc::new(Downlink::measured(follower, partitions.health()));
-    let mut sending = StreamSender::new(&link, &partitions, &mut send);
+    let mut sending = StreamSender::new(&link, &partitions, &*metadata, &mut send);
     if features & FEATURE_LOWEST_TIMESTAMPS == 0 {
         sending.feed.omit_lowest_timestamps();
     }
+    let receiving = pin!(receive_all(&link, &partitions, &mut recv));
+    let sending = pin!(sending.run());
     let end = tokio::select! {
-        end = receive_all(&link, &partitions, &mut recv) => end,
-        end = sending.run() => end,
+        biased;
+        end = PollOnWake::new(receiving) => end,
+        end = PollOnWake::new(sending) => end,
     };
     link.close();
     match end {
@@ -98,6 +106,7 @@ async fn receive(recv: &mut BufReader<RecvStream>) -> Result<FollowerMessage, St
 struct StreamSender<'a> {
     link: &'a Downlink,
     partitions: &'a Partitions,
+    metadata: &'a dyn Metadata,
     send: &'a mut SendStream,
     feed: Feed,
     cold: JoinSet<(u32, Result<Slice, ReadError>)>,
@@ -110,17 +119,22 @@ struct StreamSender<'a> {
     /// The messages and small frames that follow `chunks`.
     copied: Vec<u8>,
     bytes: usize,
+    /// Whether the next write has other messages than high watermarks.
+    is_urgent: bool,
+    watermark_delay: WatermarkDelay,
 }
 
 impl<'a> StreamSender<'a> {
     fn new(
         link: &'a Arc<Downlink>,
         partitions: &'a Partitions,
+        metadata: &'a dyn Metadata,
         send: &'a mut SendStream,
     ) -> StreamSender<'a> {
         StreamSender {
             link,
             partitions,
+            metadata,
             send,
             feed: Feed::new(Arc::clone(link)),
             cold: JoinSet::new(),
@@ -129,11 +143,15 @@ impl<'a> StreamSender<'a> {
             chunks: Vec::new(),
             copied: Vec::new(),
             bytes: 0,
+            is_urgent: false,
+            watermark_delay: WatermarkDelay::default(),
         }
     }
 
     async fn run(mut self) -> StreamEnd {
-        let mut chain_due = pin!(sleep(limits::CHAIN_SEND_INTERVAL));
+        let chain_timer = || PollOnWake::new(Box::pin(sleep(limits::CHAIN_SEND_INTERVAL)));
+        let mut chain_due = chain_timer();
+        let mut write_due = pin!(sleep_until(Instant::now()));
         loop {
             self.feed.take(|partition| self.partitions.find_replica(partition).ok());
             self.look_up_deleted_times();
@@ -142,19 +160,21 @@ impl<'a> StreamSender<'a> {
             {
                 self.execute(next).await;
             }
-            self.seal_copied();
-            if !self.chunks.is_empty() {
-                self.bytes = 0;
-                let written = self.send.write_all_chunks(&mut self.chunks).await;
-                self.chunks.clear();
-                if written.is_err() {
-                    return StreamEnd::Gone;
-                }
+
+            let may_have_more = self.bytes >= WRITE_BUFFER_BYTES;
+            if let Some(until) = self.delay_write() {
+                write_due.as_mut().reset(until);
+            } else if self.bytes > 0 && self.write().await.is_err() {
+                return StreamEnd::Gone;
+            }
+            if may_have_more {
                 continue;
             }
+
+            // The mailbox comes last, because it may be ready every time.
             tokio::select! {
-                () = self.link.changed() => {}
-                Some(read) = self.cold.join_next() => match read {
+                biased;
+                Some(read) = self.cold.join_next(), if !self.cold.is_empty() => match read {
                     Ok((slot, read)) => {
                         if let Some(next) = self.feed.on_read(slot, read) {
                             self.execute(next).await;
@@ -162,22 +182,46 @@ impl<'a> StreamSender<'a> {
                     }
                     Err(_) => return StreamEnd::Gone,
                 },
-                Some(Ok((slot, found))) = self.chain.join_next() => {
+                Some(Ok((slot, found))) = self.chain.join_next(), if !self.chain.is_empty() => {
                     if let Some(message) = self.feed.chain(slot, found) {
                         self.queue_message(&message, Vec::new());
                     }
                 }
-                Some(found) = self.deleted_times.join_next() => {
+                Some(found) = self.deleted_times.join_next(), if !self.deleted_times.is_empty() => {
                     if let Ok(Some(message)) = found {
                         self.queue_message(&message, Vec::new());
                     }
                 }
                 () = &mut chain_due, if self.feed.is_used() => {
-                    chain_due.as_mut().reset(Instant::now() + limits::CHAIN_SEND_INTERVAL);
+                    chain_due = chain_timer();
                     self.look_up_chain();
                 }
+                () = &mut write_due, if self.bytes > 0 => {}
+                () = self.link.credit_added(), if self.feed.awaits_credit() => {}
+                () = self.link.changed() => {}
             }
         }
+    }
+
+    /// Returns until when the queued messages wait for frames, if they do.
+    fn delay_write(&mut self) -> Option<Instant> {
+        if self.is_urgent || !(1..WRITE_BUFFER_BYTES).contains(&self.bytes) {
+            return None;
+        }
+        let until = self.watermark_delay.on_watermarks(Instant::now())?;
+
+        // Consumers read only from a follower that has a rack, and they wait for its high watermark.
+        let image = self.metadata.image();
+        image.broker(self.link.follower())?.rack.is_empty().then_some(until)
+    }
+
+    async fn write(&mut self) -> Result<(), WriteError> {
+        self.seal_copied();
+        self.bytes = 0;
+        self.is_urgent = false;
+        let written = self.send.write_all_chunks(&mut self.chunks).await;
+        self.chunks.clear();
+        written
     }
 
     async fn execute(&mut self, next: Next) {
@@ -218,6 +262,10 @@ impl<'a> StreamSender<'a> {
         let before = self.copied.len();
         message.encode(&mut self.copied);
         self.bytes += self.copied.len() - before + frame_bytes;
+        self.is_urgent |= !matches!(message, LeaderMessage::Watermarks { .. });
+        if frame_bytes > 0 {
+            self.watermark_delay.on_frames(Instant::now);
+        }
 
         if frame_bytes <= quire_transport::COPIED_BYTES_MAX {
             frames.iter().for_each(|bytes| self.copied.extend_from_slice(bytes));
