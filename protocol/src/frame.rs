@@ -252,6 +252,7 @@ impl FrameHeader {
     }
 
     /// The header as it is stored.
+    #[inline]
     pub fn encode(&self) -> [u8; HEADER_LEN] {
         let mut out = [0; HEADER_LEN];
         out[..4].copy_from_slice(&MAGIC);
@@ -325,11 +326,11 @@ impl FrameHeader {
         let Some(batch) = bytes.get(HEADER_LEN..frame.frame_len()) else {
             // Check the CRC if possible, so that a damaged length is not reported as a short read.
             if let Some(prefix) = bytes.get(HEADER_LEN..HEADER_LEN + BATCH_PREFIX_LEN) {
-                frame.check_crc(seed, prefix)?;
+                frame.check_crc(seed, bytes, prefix)?;
             }
             return Err(FrameError::Short { have: bytes.len(), need: frame.frame_len() });
         };
-        frame.check_crc(seed, batch)?;
+        frame.check_crc(seed, bytes, batch)?;
         let batch = BatchHeader::check_stored(batch)?;
         if !frame.is_compacted && !frame.is_copied {
             batch.check_producer_batch()?;
@@ -340,18 +341,29 @@ impl FrameHeader {
 
     /// The chain after this frame, given the chain before it and its batch as stored.
     pub fn chain_after(&self, previous: &Chain, batch: &[u8]) -> Chain {
-        let mut hasher = blake3::Hasher::new();
-        hasher.update(&previous.0);
-        hasher.update(&FrameHeader { is_copied: false, ..*self }.encode()[..HASHED_HEADER_LEN]);
-        match self.digest {
-            Digest::Crc32c => hasher.update(&batch[batch::CRC_AT..batch::CRC_AT + 4]),
-            Digest::Blake3 => hasher.update(blake3::hash(batch).as_bytes()),
+        const DIGEST_AT: usize = blake3::OUT_LEN + HASHED_HEADER_LEN;
+
+        // For so few bytes, the bookkeeping of an incremental hasher would add a third to the cost.
+        let mut input = [0; DIGEST_AT + blake3::OUT_LEN];
+        let header = FrameHeader { is_copied: false, ..*self }.encode();
+        input[..blake3::OUT_LEN].copy_from_slice(&previous.0);
+        input[blake3::OUT_LEN..DIGEST_AT].copy_from_slice(&header[..HASHED_HEADER_LEN]);
+        let len = match self.digest {
+            Digest::Crc32c => {
+                input[DIGEST_AT..DIGEST_AT + 4].copy_from_slice(&batch[batch::CRC_AT..batch::CRC_AT + 4]);
+                DIGEST_AT + 4
+            }
+            Digest::Blake3 => {
+                input[DIGEST_AT..].copy_from_slice(blake3::hash(batch).as_bytes());
+                input.len()
+            }
         };
-        Chain(*hasher.finalize().as_bytes())
+        Chain(blake3::hash(&input[..len]).into())
     }
 
-    fn check_crc(&self, seed: FrameSeed, batch: &[u8]) -> Result<(), FrameError> {
-        let found = self.compute_crc(seed, batch);
+    /// `stored` starts with the bytes that this header was parsed from.
+    fn check_crc(&self, seed: FrameSeed, stored: &[u8], batch: &[u8]) -> Result<(), FrameError> {
+        let found = crc_of(seed, stored, batch);
         if found != self.crc {
             return Err(FrameError::Crc { found, expected: self.crc });
         }
@@ -359,24 +371,26 @@ impl FrameHeader {
     }
 
     fn check_matches_batch(&self, batch: &BatchHeader) -> Result<(), FrameError> {
-        let agreements = [
-            (batch.base_offset == self.base_offset, "base offset"),
-            (batch.last_offset_delta == self.last_offset_delta, "last offset"),
-            (batch.leader_epoch == self.leader_epoch, "leader epoch"),
-            (batch.max_timestamp == self.max_timestamp, "max timestamp"),
-        ];
-        match agreements.into_iter().find(|(agree, _)| !agree) {
-            Some((_, what)) => Err(FrameError::Disagree(what)),
-            None => Ok(()),
-        }
+        let agree = |is_same: bool, what| if is_same { Ok(()) } else { Err(FrameError::Disagree(what)) };
+        agree(batch.base_offset == self.base_offset, "base offset")?;
+        agree(batch.last_offset_delta == self.last_offset_delta, "last offset")?;
+        agree(batch.leader_epoch == self.leader_epoch, "leader epoch")?;
+        agree(batch.max_timestamp == self.max_timestamp, "max timestamp")
     }
 
     fn compute_crc(&self, seed: FrameSeed, batch: &[u8]) -> u32 {
-        let mut hasher = crc32fast::Hasher::new_with_initial(seed.0);
-        hasher.update(&self.encode()[..CRC_AT]);
-        hasher.update(&batch[..BATCH_PREFIX_LEN]);
-        hasher.finalize()
+        crc_of(seed, &self.encode(), batch)
     }
+}
+
+/// Returns the CRC of an encoded header and its batch. The parts are joined first, because each update ends with a costly reduction.
+fn crc_of(seed: FrameSeed, header: &[u8], batch: &[u8]) -> u32 {
+    let mut covered = [0; CRC_AT + BATCH_PREFIX_LEN];
+    covered[..CRC_AT].copy_from_slice(&header[..CRC_AT]);
+    covered[CRC_AT..].copy_from_slice(&batch[..BATCH_PREFIX_LEN]);
+    let mut hasher = crc32fast::Hasher::new_with_initial(seed.0);
+    hasher.update(&covered);
+    hasher.finalize()
 }
 
 fn bytes_at<const N: usize>(header: &[u8; HEADER_LEN], at: usize) -> [u8; N] {
@@ -422,6 +436,23 @@ mod tests {
             assert_eq!((header.base_offset, header.next_offset()), (Offset(42), Offset(43)));
             assert_eq!((header.max_timestamp, header.append_time), (Timestamp(5), Timestamp(9)));
             assert_eq!(header.chain, header.chain_after(&Chain::START, &bytes[HEADER_LEN..]));
+        }
+    }
+
+    #[test]
+    fn chain_and_crc_cover_the_documented_bytes() {
+        for digest in [Digest::Crc32c, Digest::Blake3] {
+            let bytes = sample_frame(digest);
+            let header = FrameHeader::parse(&bytes).expect("intact");
+            let batch = &bytes[HEADER_LEN..];
+            let batch_digest = match digest {
+                Digest::Crc32c => batch[17..21].to_vec(),
+                Digest::Blake3 => blake3::hash(batch).as_bytes().to_vec(),
+            };
+            let chained = [&[5; 32], &bytes[..52], &batch_digest].concat();
+            assert_eq!(header.chain_after(&Chain([5; 32]), batch), Chain(blake3::hash(&chained).into()));
+            let checked = [&[7; 16], &[0; 4][..], &bytes[..84], &batch[..21]].concat();
+            assert_eq!(header.crc, crc32fast::hash(&checked));
         }
     }
 

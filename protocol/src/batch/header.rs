@@ -149,6 +149,7 @@ impl BatchHeader {
     /// # Errors
     /// Any field that contradicts the format, a limit or another field. The CRC is not checked here, nor that the
     /// whole batch is there.
+    #[inline]
     pub fn parse(bytes: &[u8]) -> Result<BatchHeader, BatchError> {
         let Some(header) = bytes.first_chunk::<HEADER_LEN>() else {
             return Err(BatchError::Short { have: bytes.len(), need: HEADER_LEN });
@@ -205,6 +206,7 @@ impl BatchHeader {
     ///
     /// # Errors
     /// As [`BatchHeader::parse`], and if `bytes` is not one whole undamaged batch.
+    #[inline]
     pub fn check_stored(bytes: &[u8]) -> Result<BatchHeader, BatchError> {
         let header = BatchHeader::parse(bytes)?;
         if bytes.len() < header.len {
@@ -401,6 +403,7 @@ pub(super) fn rewrite(batch: &mut [u8], new: &RewrittenFields) {
     seal(batch);
 }
 
+#[inline]
 fn parse_counts(header: &[u8; HEADER_LEN]) -> Result<(u32, u32), BatchError> {
     let (delta, records) = (i32_at(header, 23), i32_at(header, RECORD_COUNT_AT));
     let is_bridge = records == 0 && i64_at(header, PRODUCER_ID_AT) == -1;
@@ -415,6 +418,7 @@ fn parse_counts(header: &[u8; HEADER_LEN]) -> Result<(u32, u32), BatchError> {
     Ok((delta as u32, records as u32))
 }
 
+#[inline]
 fn parse_offset_and_epoch(header: &[u8; HEADER_LEN]) -> Result<(Offset, LeaderEpoch), BatchError> {
     let (base_offset, leader_epoch) = (i64_at(header, 0), i32_at(header, EPOCH_AT));
     // Kafka's producers send -1 for "no epoch yet".
