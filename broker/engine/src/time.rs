@@ -23,6 +23,14 @@ impl Time {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
     }
 
+    /// Returns the earliest of the given deadlines. Every round asks for several, and `flatten().min()` compiles to a much slower loop.
+    pub fn earliest<const N: usize>(deadlines: [Option<Time>; N]) -> Option<Time> {
+        deadlines.iter().fold(None, |earliest, deadline| match (earliest, *deadline) {
+            (Some(earliest), Some(deadline)) => Some(Time::min(earliest, deadline)),
+            (earliest, deadline) => earliest.or(deadline),
+        })
+    }
+
     /// Returns the latest time, up to this one, that is a whole number of steps after the origin.
     #[must_use]
     pub fn round_down(self, step: Duration) -> Time {
@@ -42,6 +50,12 @@ impl Add<Duration> for Time {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_earliest_deadline_ignores_absent_ones() {
+        assert_eq!(Time::earliest([None, Some(Time(7)), Some(Time(3)), None, Some(Time(5))]), Some(Time(3)));
+        assert_eq!(Time::earliest([None, None]), None);
+    }
 
     #[test]
     fn time_saturates_at_both_ends() {

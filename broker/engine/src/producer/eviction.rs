@@ -71,7 +71,7 @@ impl ProducerStates {
     }
 
     /// Counts a known producer for the user that has sent its last batch.
-    pub fn set_owner(&mut self, id: ProducerId, owner: ProducerOwner) {
+    pub(super) fn set_owner(&mut self, id: ProducerId, owner: ProducerOwner) {
         if let Some(producer) = self.producers.get_mut(&id) {
             producer.owner = owner;
         }

@@ -26,6 +26,7 @@
 //! This module reads no clock. Producers age by their batches' append times, which come from the leader's
 //! clock. If that was wrong, they age from the next time at which it is right.
 
+mod admitted;
 mod eviction;
 mod snapshot;
 mod transactions;
@@ -42,6 +43,7 @@ use quire_protocol::{
 
 use crate::mutant::{self, Mutant};
 
+use admitted::Admitted;
 pub use eviction::{Eviction, ProducerOwner, plan_evictions};
 pub use snapshot::SnapshotError;
 pub use transactions::{MarkerCheck, ProducerBatch};
@@ -310,7 +312,7 @@ pub struct ProducerStates {
     producers: BTreeMap<ProducerId, Producer>,
     batches: usize,
     /// Producers with batches that are admitted but not appended yet.
-    admitted: BTreeMap<ProducerId, AdmittedFrames>,
+    admitted: Admitted,
     open_transactions: usize,
     /// The transactions that the admitted batches open.
     admitted_transactions: usize,
@@ -369,7 +371,7 @@ impl ProducerStates {
             return Ok(checked);
         }
         if self.open_transactions + self.admitted_transactions > 0 {
-            if matches!(self.admitted.get(&id), Some(AdmittedFrames::Transactional(_))) {
+            if matches!(self.admitted.get(id), Some(AdmittedFrames::Transactional(_))) {
                 return Ok(SequenceCheck::Undecided);
             }
             if self.producers.get(&id).is_some_and(|known| known.transactions.is_open()) {
@@ -431,13 +433,14 @@ impl ProducerStates {
         unknown: UnknownProducerPolicy,
     ) -> Result<SequenceCheck, SequenceError> {
         let (id, found) = (batch.producer.id, batch.base_sequence);
-        if unknown != UnknownProducerPolicy::Reject && !self.admitted.contains_key(&id) {
+        let admitted = self.admitted.get(id);
+        if unknown != UnknownProducerPolicy::Reject && admitted.is_none() {
             self.check_postponed(batch)?;
         }
-        match self.admitted.get(&id) {
+        match admitted {
             // The admitted batches may still fail, so only their direct successor can be decided now.
             Some(AdmittedFrames::Plain(expected) | AdmittedFrames::Transactional(expected)) => {
-                match check_sequence(batch, *expected, None) {
+                match check_sequence(batch, expected, None) {
                     Ok(SequenceCheck::Append) => Ok(SequenceCheck::Append),
                     _ => Ok(SequenceCheck::Undecided),
                 }
@@ -492,15 +495,24 @@ impl ProducerStates {
     /// Records a frame with `batch` that was appended, on a leader or a follower. The log is authoritative,
     /// even for a batch that `admit` would have rejected.
     pub fn on_appended(&mut self, batch: &Numbering, frame: &FrameHeader) {
+        self.on_appended_for(None, batch, frame);
+    }
+
+    /// Like [`ProducerStates::on_appended`]. Also sets the producer's owner, if that is given.
+    fn on_appended_for(&mut self, owner: Option<ProducerOwner>, batch: &Numbering, frame: &FrameHeader) {
         let id = batch.producer.id;
-        self.postponed.remove(&id);
-        if !self.producers.contains_key(&id) {
-            self.evict_if_full();
+        if !self.postponed.is_empty() {
+            self.postponed.remove(&id);
         }
-        let producer = self
-            .producers
-            .entry(id)
-            .or_insert_with(|| Producer::new(batch.producer.epoch, batch.base_sequence, frame));
+        let producer = match self.producers.get_mut(&id) {
+            Some(known) => known,
+            None => {
+                self.evict_if_full();
+                let new = Producer::new(batch.producer.epoch, batch.base_sequence, frame);
+                self.producers.entry(id).or_insert(new)
+            }
+        };
+        producer.owner = owner.unwrap_or(producer.owner);
         if producer.includes(frame) {
             return;
         }
@@ -511,6 +523,10 @@ impl ProducerStates {
         }
         producer.next = batch.next_sequence();
         producer.appended_at = frame.append_time;
+        // The oldest batch leaves first, so that a full window does not double its memory.
+        if producer.batches.len() >= self.limits.window && producer.batches.pop_front().is_some() {
+            self.batches -= 1;
+        }
         producer.batches.push_back(AppendedBatch {
             base_sequence: batch.base_sequence,
             count: batch.count,
@@ -520,10 +536,6 @@ impl ProducerStates {
             chain: frame.chain,
         });
         self.batches += 1;
-        if producer.batches.len() > self.limits.window {
-            producer.batches.pop_front();
-            self.batches -= 1;
-        }
         if self.batches > self.limits.batches {
             self.trim_oldest_producers();
         }

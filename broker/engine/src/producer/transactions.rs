@@ -21,8 +21,8 @@ use quire_protocol::transaction::TransactionNumber;
 use quire_protocol::{LeaderEpoch, Offset, ProducerId, Sequence, limits};
 
 use super::{
-    AdmittedFrames, Producer, ProducerDescription, ProducerStates, SequenceCheck, SequenceError,
-    TruncationOutcome, UnknownProducerPolicy,
+    AdmittedFrames, Producer, ProducerDescription, ProducerOwner, ProducerStates, SequenceCheck,
+    SequenceError, TruncationOutcome, UnknownProducerPolicy,
 };
 use crate::mutant::{self, Mutant};
 
@@ -74,6 +74,7 @@ pub(super) struct UndoEntry {
 
 impl ProducerBatch {
     /// Classifies a whole batch. Returns `None` if it has no producer.
+    #[inline]
     pub fn parse(header: &BatchHeader, batch: &[u8]) -> Option<ProducerBatch> {
         if header.is_control {
             return Marker::parse(header, batch).map(ProducerBatch::Marker);
@@ -127,7 +128,7 @@ impl ProducerStates {
         if checked != SequenceCheck::Append {
             return Ok(checked);
         }
-        match self.admitted.get(&id) {
+        match self.admitted.get(id) {
             Some(AdmittedFrames::Transactional(expected)) if expected.epoch == batch.producer.epoch => {}
             Some(_) => return Ok(SequenceCheck::Undecided),
             None => self.admit_to_transaction(batch, enlisted)?,
@@ -158,7 +159,7 @@ impl ProducerStates {
     /// Checks a marker that would be appended after the batches already admitted.
     pub fn admit_marker(&mut self, marker: &Marker) -> MarkerCheck {
         let id = marker.producer.id;
-        if self.admitted.contains_key(&id) {
+        if self.admitted.get(id).is_some() {
             return MarkerCheck::Undecided;
         }
         // If the producer was evicted after the first copy of this marker, only the older epoch shows that it is a duplicate.
@@ -186,6 +187,19 @@ impl ProducerStates {
         match batch {
             ProducerBatch::Plain(numbering) => self.on_appended(numbering, frame),
             ProducerBatch::Transactional(numbering) => self.on_transactional_batch(numbering, frame),
+            ProducerBatch::Marker(marker) => self.on_marker(marker, frame),
+        }
+    }
+
+    /// Like [`ProducerStates::record`], on a leader. The producer of a batch with records then counts for the user that has sent it.
+    pub fn record_for(&mut self, owner: ProducerOwner, batch: &ProducerBatch, frame: &FrameHeader) {
+        debug_assert!(!frame.is_copied, "no user sends a copied frame");
+        match batch {
+            ProducerBatch::Plain(numbering) => self.on_appended_for(Some(owner), numbering, frame),
+            ProducerBatch::Transactional(numbering) => {
+                self.on_transactional_batch(numbering, frame);
+                self.set_owner(numbering.producer.id, owner);
+            }
             ProducerBatch::Marker(marker) => self.on_marker(marker, frame),
         }
     }

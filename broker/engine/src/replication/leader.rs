@@ -1,7 +1,7 @@
 //! One partition's leader.
 
 use std::cmp::Ordering;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quire_protocol::topic_config::{Sync, TopicConfig};
@@ -9,6 +9,7 @@ use quire_protocol::{BrokerId, CollectBTree, LeaderEpoch, Offset, limits};
 
 use super::action::{FollowRejection, FollowResponse, Handover, IsrProposal, LeaderAction, ResignReason};
 use super::epochs::{EpochEnd, FollowRequest, LogComparison, compare_logs};
+use super::followers::Followers;
 use super::in_sync::FollowerState;
 use super::membership::Membership;
 use super::message::{LeaderInput, ProposalOutcome};
@@ -52,8 +53,12 @@ pub struct Leader {
     replica_lag: Duration,
     local: Progress,
     /// The other replicas.
-    peers: BTreeMap<BrokerId, FollowerState>,
+    peers: Followers,
     membership: Membership,
+    /// The ISR of `membership`. Every input walks it, and a vector is several times cheaper to walk than a tree.
+    in_sync: Vec<BrokerId>,
+    /// Whether `membership` has every replica in the ISR, and none of them is slow.
+    is_membership_healthy: bool,
     /// The ISR change that was sent to the controller and has no response yet.
     proposal: Option<IsrProposal>,
     /// Members of proposals with an unknown outcome. They may be in the ISR until the partition epoch ends.
@@ -82,8 +87,10 @@ impl Leader {
             },
             replica_lag: start.replica_lag,
             local: start.local,
-            peers: BTreeMap::new(),
+            peers: Followers::default(),
             membership: start.membership,
+            in_sync: Vec::new(),
+            is_membership_healthy: false,
             proposal: None,
             unresolved: BTreeSet::new(),
             proposals: 0,
@@ -92,7 +99,7 @@ impl Leader {
             high_watermark: start.high_watermark,
             has_resigned: false,
         };
-        leader.update_follower_set(now);
+        leader.on_new_membership(now);
         leader.assert_invariants();
         leader.advance_high_watermark(actions);
         leader
@@ -101,7 +108,7 @@ impl Leader {
     /// Injects a bug for mutants: keeps the followers' progress from an earlier leader epoch.
     #[cfg(feature = "mutants")]
     pub fn keep_progress_of(&mut self, earlier: &Leader) {
-        for (id, peer) in &mut self.peers {
+        for (id, peer) in self.peers.iter_mut() {
             if let Some(known) = earlier.peers.get(id) {
                 peer.progress = known.progress;
             }
@@ -132,6 +139,11 @@ impl Leader {
         &self.membership.in_sync
     }
 
+    /// Like [`Leader::in_sync`], as an ascending list.
+    pub fn in_sync_ids(&self) -> &[BrokerId] {
+        &self.in_sync
+    }
+
     /// Returns the latest committed membership known to this leader.
     pub fn membership(&self) -> &Membership {
         &self.membership
@@ -145,8 +157,7 @@ impl Leader {
     /// Returns the end of what is safe on every replica that may be in sync, and so on any successor. Unlike the high watermark, it also
     /// advances while the ISR is too small.
     pub fn replicated_end(&self) -> Offset {
-        let ends = self.maximal_in_sync().map(|id| self.safe_end_of(id));
-        committed_end(ends).unwrap_or_default().max(self.high_watermark)
+        self.safe_end_of_maximal_in_sync().unwrap_or_default().max(self.high_watermark)
     }
 
     /// Returns whether batches are acknowledged from the disk or from the page cache.
@@ -166,31 +177,26 @@ impl Leader {
     pub fn replicas_on_disk(&self, end: Offset) -> u32 {
         let on_disk =
             |id: &&BrokerId| self.progress_of(**id).is_some_and(|progress| progress.durable_end >= end);
-        self.membership.in_sync.iter().filter(on_disk).count() as u32
+        self.in_sync.iter().filter(on_disk).count() as u32
     }
 
     /// Whether enough replicas are in sync, and each has reported progress in this leader epoch. No replica in the ISR
     /// has records of an earlier leader beyond this log then.
     pub fn is_followed(&self) -> bool {
         let has_reported =
-            |id| self.progress_of(id).is_some() && self.peers.get(&id).is_none_or(|peer| peer.has_reported);
+            |id| self.progress_of(id).is_some() && self.peers.get(id).is_none_or(|peer| peer.has_reported);
         self.has_enough_replicas() && self.maximal_in_sync().all(has_reported)
     }
 
     /// The progress of the leader, or of a follower in this leader epoch with its current broker epoch.
     pub fn progress_of(&self, id: BrokerId) -> Option<Progress> {
-        if id == self.broker {
-            return Some(self.local);
-        }
-        let peer = self.peers.get(&id)?;
-        let is_current = peer.followed_as.is_some() && peer.followed_as == self.broker_epoch(id);
-        (is_current || mutant::is_on(Mutant::FollowedInEpoch)).then_some(peer.progress)
+        if id == self.broker { Some(self.local) } else { self.peers.progress_of(id) }
     }
 
     /// Returns the wait that this report of a follower ends, before it is handled. A follower that catches up is not measured.
     pub fn ack_wait(&self, now: Time, follower: BrokerId, ends: Progress) -> Option<Duration> {
-        let since = self.peers.get(&follower)?.awaited_since(ends.safe_end(self.rule.sync))?;
-        (self.membership.in_sync.contains(&follower) || self.is_slow(follower)).then(|| now.since(since))
+        let since = self.peers.get(follower)?.awaited_since(ends.safe_end(self.rule.sync))?;
+        (self.in_sync.contains(&follower) || self.is_slow(follower)).then(|| now.since(since))
     }
 
     fn is_slow(&self, id: BrokerId) -> bool {
@@ -205,13 +211,21 @@ impl Leader {
         self.progress_of(id).map(|progress| progress.safe_end(self.rule.sync))
     }
 
+    /// Returns the lowest safe end in the maximal ISR, or `None` if one is unknown.
+    fn safe_end_of_maximal_in_sync(&self) -> Option<Offset> {
+        match self.proposal.is_none() && self.unresolved.is_empty() {
+            true => committed_end(self.in_sync.iter().map(|id| self.safe_end_of(*id))),
+            false => committed_end(self.maximal_in_sync().map(|id| self.safe_end_of(id))),
+        }
+    }
+
     /// Returns every replica that the controller has or may have in the ISR.
     /// A broker may be listed more than once.
     fn maximal_in_sync(&self) -> impl Iterator<Item = BrokerId> {
         let proposed = self.proposal.iter().flat_map(|proposal| &proposal.in_sync).map(|(id, _)| *id);
         let pending = self.unresolved.iter().copied().chain(proposed);
         let pending = if mutant::is_on(Mutant::MaximalIsr) { None } else { Some(pending) };
-        self.membership.in_sync.iter().copied().chain(pending.into_iter().flatten())
+        self.in_sync.iter().copied().chain(pending.into_iter().flatten())
     }
 
     fn advance_high_watermark(&mut self, actions: &mut Vec<LeaderAction>) {
@@ -219,14 +233,14 @@ impl Leader {
         if self.has_resigned || is_gated {
             return;
         }
-        let Some(end) = committed_end(self.maximal_in_sync().map(|id| self.safe_end_of(id))) else { return };
+        let Some(end) = self.safe_end_of_maximal_in_sync() else { return };
         if end > self.high_watermark {
             self.high_watermark = end;
             actions.push(LeaderAction::AdvanceHighWatermark { to: end });
         }
     }
 
-    fn on_follow_request(&mut self, now: Time, follow: &FollowRequest) -> FollowResponse {
+    fn on_follow_request(&mut self, follow: &FollowRequest) -> FollowResponse {
         if let Some(refusal) = self.check_follow_request(follow) {
             return FollowResponse::Refused(refusal);
         }
@@ -237,9 +251,9 @@ impl Leader {
             LogComparison::Diverging(at) => return FollowResponse::Diverging(at),
         };
         let current = self.broker_epoch(follow.follower);
-        let log_end = self.local.log_end;
-        let peer =
-            self.peers.entry(follow.follower).or_insert_with(|| FollowerState::before_follow(now, log_end));
+        let Some(peer) = self.peers.get_mut(follow.follower) else {
+            return FollowResponse::Refused(FollowRejection::NoReplica);
+        };
         // Wait for a new report of the durable end: the follower may have truncated and appended since.
         let durable_end = match mutant::is_on(Mutant::ProgressReset) {
             true => peer.progress.durable_end.min(kept),
@@ -287,7 +301,9 @@ impl Leader {
         let is_eligible = self.membership.replicas.get(&successor).is_some_and(|replica| replica.is_eligible);
         if rejection.is_none() && hands_over && is_eligible && self.may_propose(now) {
             // As a member of the proposal the successor holds commits back, so it lacks none when it is elected.
-            self.peers.insert(successor, FollowerState::before_follow(now, log_end));
+            if let Some(peer) = self.peers.get_mut(successor) {
+                *peer = FollowerState::before_follow(now, log_end);
+            }
             self.propose(
                 &[self.broker, successor].collect_set(),
                 Some(Handover { successor, log_end }),
@@ -321,7 +337,7 @@ impl Leader {
     /// Handles a progress report. Progress never goes back within one follow request.
     fn on_progress(&mut self, now: Time, follower: BrokerId, broker_epoch: u64, ends: Progress) {
         let (sync, log_end) = (self.rule.sync, self.local.log_end);
-        let Some(peer) = self.peers.get_mut(&follower) else { return };
+        let Some(peer) = self.peers.get_mut(follower) else { return };
         if peer.followed_as != Some(broker_epoch) && !mutant::is_on(Mutant::BrokerEpochOnFollow) {
             return;
         }
@@ -376,7 +392,7 @@ impl Leader {
             let known = earlier.replicas.get(id).map(|replica| replica.broker_epoch);
             // The follower restarted, so its progress is invalid until it follows again.
             if known.is_some_and(|known| known != replica.broker_epoch)
-                && let Some(peer) = self.peers.get_mut(id)
+                && let Some(peer) = self.peers.get_mut(*id)
                 && peer.followed_as != Some(replica.broker_epoch)
             {
                 *peer = FollowerState::before_follow(now, log_end);
@@ -386,21 +402,22 @@ impl Leader {
             if is_back
                 && self.log_start > Offset::ZERO
                 && !self.membership.in_sync.contains(id)
-                && let Some(peer) = self.peers.get_mut(id).filter(|peer| peer.followed_as.is_some())
+                && let Some(peer) = self.peers.get_mut(*id).filter(|peer| peer.followed_as.is_some())
             {
                 peer.has_reported = false;
                 actions.push(LeaderAction::DropFollower(*id));
             }
         }
-        self.update_follower_set(now);
+        self.on_new_membership(now);
     }
 
-    fn update_follower_set(&mut self, now: Time) {
-        let log_end = self.local.log_end;
-        for id in self.membership.replicas.keys().filter(|id| **id != self.broker) {
-            self.peers.entry(*id).or_insert_with(|| FollowerState::before_follow(now, log_end));
-        }
-        self.peers.retain(|id, _| self.membership.replicas.contains_key(id));
+    /// Updates the fields that derive from the membership.
+    fn on_new_membership(&mut self, now: Time) {
+        let Membership { replicas, in_sync, .. } = &self.membership;
+        self.peers.update(now, self.broker, &self.membership, self.local.log_end);
+        self.in_sync = in_sync.iter().copied().collect();
+        self.is_membership_healthy =
+            replicas.keys().eq(in_sync) && replicas.values().all(|replica| !replica.is_slow);
     }
 
     /// Proposes an ISR change if followers lag or have caught up. One proposal is in flight at a time.
@@ -424,13 +441,18 @@ impl Leader {
 
     /// Whether every replica is in the ISR, and none lags or is slow.
     fn are_all_replicas_healthy(&self, now: Time) -> bool {
-        let Membership { replicas, in_sync, .. } = &self.membership;
-        replicas.keys().eq(in_sync)
-            && replicas.iter().all(|(id, replica)| !replica.is_slow && !self.is_lagging(now, *id))
+        self.is_membership_healthy && self.first_lag_deadline().is_none_or(|at| at > now)
+    }
+
+    /// Returns when the first follower in the ISR will count as lagging without further progress.
+    fn first_lag_deadline(&self) -> Option<Time> {
+        let deadlines =
+            self.in_sync.iter().filter_map(|id| self.peers.get(*id)?.lag_deadline(self.replica_lag));
+        deadlines.min()
     }
 
     fn is_lagging(&self, now: Time, id: BrokerId) -> bool {
-        self.peers.get(&id).and_then(|peer| peer.lag_deadline(self.replica_lag)).is_some_and(|at| at <= now)
+        self.peers.get(id).and_then(|peer| peer.lag_deadline(self.replica_lag)).is_some_and(|at| at <= now)
     }
 
     fn may_propose(&self, now: Time) -> bool {
@@ -445,7 +467,7 @@ impl Leader {
     ) {
         self.proposals += 1;
         let epoch_of = |id: &BrokerId| {
-            let followed_as = self.peers.get(id).and_then(|peer| peer.followed_as);
+            let followed_as = self.peers.get(*id).and_then(|peer| peer.followed_as);
             (*id, followed_as.or(self.broker_epoch(*id)).unwrap_or_default())
         };
         let proposal = IsrProposal {
@@ -489,7 +511,7 @@ impl Leader {
     fn may_join(&self, id: BrokerId) -> bool {
         let Some(safe_end) = self.safe_end_of(id) else { return false };
         let is_eligible = self.membership.replicas.get(&id).is_some_and(|replica| replica.is_eligible);
-        let has_reported = self.peers.get(&id).is_some_and(|peer| peer.has_reported);
+        let has_reported = self.peers.get(id).is_some_and(|peer| peer.has_reported);
         is_eligible
             && (has_reported || mutant::is_on(Mutant::ReportedBeforeInSync))
             && (safe_end >= self.high_watermark || mutant::is_on(Mutant::CaughtUpToHighWatermark))
@@ -513,7 +535,7 @@ impl Leader {
             local.log_end
         );
         assert!(local.durable_end <= local.log_end, "only what was appended is durable");
-        for (id, FollowerState { progress, .. }) in &self.peers {
+        for (id, FollowerState { progress, .. }) in self.peers.iter() {
             assert!(
                 progress.durable_end <= progress.log_end,
                 "broker {id}: only what was appended is durable"
@@ -533,7 +555,7 @@ impl EventMachine for Leader {
         match input {
             LeaderInput::Appended { end } => {
                 assert!(end >= self.local.log_end, "a leader's log only grows");
-                self.peers.values_mut().for_each(|peer| peer.on_log_growth(now, end));
+                self.peers.iter_mut().for_each(|(_, peer)| peer.on_log_growth(now, end));
                 self.local.log_end = end;
             }
             LeaderInput::LocalDurable { end } => {
@@ -546,7 +568,7 @@ impl EventMachine for Leader {
                 self.log_start = start;
             }
             LeaderInput::Follow(follow) => {
-                let answer = self.on_follow_request(now, &follow);
+                let answer = self.on_follow_request(&follow);
                 actions.push(LeaderAction::Respond(answer));
             }
             LeaderInput::Offer { follow, log_start, is_confirmed } => {
@@ -562,7 +584,7 @@ impl EventMachine for Leader {
                 self.rule = CommitRule { sync, min_insync_replicas };
                 self.apply_membership(now, membership, actions);
                 let log_end = self.local.log_end;
-                self.peers.values_mut().for_each(|peer| peer.update_lag(now, sync, log_end));
+                self.peers.iter_mut().for_each(|(_, peer)| peer.update_lag(now, sync, log_end));
             }
             LeaderInput::TimePassed => {}
         }
@@ -575,12 +597,7 @@ impl EventMachine for Leader {
         if self.has_resigned || self.proposal.is_some() {
             return None;
         }
-        let lagging = self.membership.in_sync.iter().filter_map(|id| self.peers.get(id));
-        let lags_at = lagging.filter_map(|peer| peer.lag_deadline(self.replica_lag)).min();
-        match self.propose_after {
-            // Lagging and caught-up followers are both reviewed after the backoff.
-            Some(after) => Some(after),
-            None => lags_at,
-        }
+        // Lagging and caught-up followers are both reviewed after the backoff.
+        self.propose_after.or_else(|| self.first_lag_deadline())
     }
 }

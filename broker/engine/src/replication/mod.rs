@@ -17,6 +17,7 @@ pub mod action;
 pub mod archive;
 pub mod epochs;
 pub mod follower;
+mod followers;
 pub mod health;
 mod in_sync;
 pub mod joining;

@@ -14,8 +14,11 @@ use crate::producer::{batch, frame};
 fn states_of(users: &[&str]) -> ProducerStates {
     let mut states = ProducerStates::new(ProducerLimits::default());
     for (id, user) in (0..).zip(users) {
-        states.on_appended(&batch(id, 0, 0, 1), &frame(id, 1, 0));
-        states.set_owner(ProducerId(id), ProducerOwner::of(user));
+        states.record_for(
+            ProducerOwner::of(user),
+            &ProducerBatch::Plain(batch(id, 0, 0, 1)),
+            &frame(id, 1, 0),
+        );
     }
     states
 }
