@@ -210,27 +210,31 @@ impl DiskHealth {
 
     /// Runs work on this thread. If the work hangs, the disk counts as slow.
     pub(crate) fn watched_io<T>(&self, thread: usize, work: impl FnOnce() -> T) -> T {
-        let began = u64::try_from(self.origin.elapsed().as_nanos()).unwrap_or(u64::MAX);
+        self.watched_since(self.origin.elapsed(), thread, work)
+    }
+
+    fn watched_since<T>(&self, began: Duration, thread: usize, work: impl FnOnce() -> T) -> T {
+        let began = u64::try_from(began.as_nanos()).unwrap_or(u64::MAX);
         self.waiting[thread].store(began.max(1), Ordering::Relaxed);
         let done = work();
         self.waiting[thread].store(0, Ordering::Relaxed);
         done
     }
 
-    /// Runs blocking disk work on this thread, and logs a warning if it is slow.
+    /// Runs blocking disk work on this thread, and logs a warning if it is slow. Also returns the time that it took.
     pub(crate) fn timed_io<T>(
         &self,
         thread: usize,
         partition: TopicPartition,
         work: impl FnOnce() -> T,
-    ) -> T {
-        let began = Instant::now();
-        let done = self.watched_io(thread, work);
-        let took = began.elapsed();
+    ) -> (T, Duration) {
+        let began = self.origin.elapsed();
+        let done = self.watched_since(began, thread, work);
+        let took = self.origin.elapsed().saturating_sub(began);
         if took > limits::SLOW_SYNC_TIME {
             let partition = self.metadata.image().partition_name(partition);
             tracing::warn!(partition, ?took, "a write or sync took long: the disk is slow or busy");
         }
-        done
+        (done, took)
     }
 }

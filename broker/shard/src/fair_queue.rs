@@ -1,19 +1,26 @@
 //! A queue in which keys, such as topics or users, take turns, so that thousands of one key's items do not delay those of the others.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 use std::hash::Hash;
 
-/// The items of one key keep their order.
+use rustc_hash::FxHashMap;
+
+/// An emptied queue with room for more items than this is freed.
+const SPARE_CAPACITY_MAX: usize = 4;
+
+/// The items of one key keep their order. Brokers derive the keys, so their hash needs no secret.
 #[derive(Debug)]
 pub(crate) struct FairQueue<K, T> {
     /// The keys that have items. The first one is next.
     turns: VecDeque<K>,
-    items: HashMap<K, VecDeque<T>>,
+    items: FxHashMap<K, VecDeque<T>>,
+    /// An empty queue for the next key, because a queue that keeps up loses its only key with each item.
+    spare: VecDeque<T>,
 }
 
 impl<K, T> Default for FairQueue<K, T> {
     fn default() -> FairQueue<K, T> {
-        FairQueue { turns: VecDeque::new(), items: HashMap::new() }
+        FairQueue { turns: VecDeque::new(), items: FxHashMap::default(), spare: VecDeque::new() }
     }
 }
 
@@ -23,7 +30,7 @@ impl<K: Copy + Eq + Hash, T> FairQueue<K, T> {
     }
 
     pub(crate) fn push(&mut self, key: K, item: T) {
-        let items = self.items.entry(key).or_default();
+        let items = self.items.entry(key).or_insert_with(|| std::mem::take(&mut self.spare));
         if items.is_empty() {
             self.turns.push_back(key);
         }
@@ -35,7 +42,8 @@ impl<K: Copy + Eq + Hash, T> FairQueue<K, T> {
         let items = self.items.get_mut(&key)?;
         let item = items.pop_front();
         if items.is_empty() {
-            self.items.remove(&key);
+            let emptied = self.items.remove(&key);
+            self.spare = emptied.filter(|queue| queue.capacity() <= SPARE_CAPACITY_MAX).unwrap_or_default();
         } else {
             self.turns.push_back(key);
         }

@@ -70,6 +70,7 @@ impl SegmentIndex {
 
     /// Adds the next frame, at `position` (bytes). It gets an entry if the last one is at least `interval`
     /// bytes back. Frames must be added in order.
+    #[inline]
     pub fn add_frame(&mut self, frame: &FrameHeader, batch: &[u8], position: u64, interval: u64) {
         let own = max_record_timestamp(frame, batch);
         let max_timestamp = self.max_timestamp.map_or(own, |max| max.max(own));

@@ -355,26 +355,42 @@ impl Segment {
         SegmentEntry { name: self.name, sealed: Some(self.sealed_bounds()), is_compacted: false }
     }
 
-    /// Publishes a frame that was written at the end. Only the owner calls this. `lowest` is a lower bound on the timestamps of
-    /// its records, if one is known.
-    pub(crate) fn push(&self, frame: &FrameHeader, batch: &[u8], lowest: Option<Timestamp>) {
-        let position = self.position.load(Ordering::Relaxed);
-        {
-            let mut index = write_lock(&self.index);
+    /// Publishes the frames of one append, which were written at the end. Only the owner calls this. Each batch comes with a lower
+    /// bound on the timestamps of its records, if one is known.
+    pub(crate) fn push<'a>(
+        &self,
+        frames: &[FrameHeader],
+        batches: impl Iterator<Item = (&'a [u8], Option<Timestamp>)> + Clone,
+    ) {
+        let (Some(first), Some(last)) = (frames.first(), frames.last()) else { return };
+        let mut position = self.position.load(Ordering::Relaxed);
+        *lock(&self.last_append) = Some((first.base_offset, position));
+        if position == 0 {
+            self.set_first_append_time(first.append_time);
+        }
+
+        let mut spans = self.spans();
+        for (frame, (batch, lowest)) in frames.iter().zip(batches.clone()) {
+            let lowest = lowest.or_else(|| lowest_timestamp_if_cheap(batch)).unwrap_or(timestamps::UNKNOWN);
+            spans.push(frame.next_offset(), frame.frame_len() as u64, lowest);
+        }
+        drop(spans);
+
+        // The index stays locked until the position is published, so that no reader finds an entry beyond that position.
+        let mut index = write_lock(&self.index);
+        let mut max_timestamp = Timestamp(i64::MIN);
+        for (frame, (batch, _)) in frames.iter().zip(batches) {
             if let Some(index) = index.as_mut() {
                 index.add_frame(frame, batch, position, self.index_interval);
             }
-        }
-        let lowest = lowest.or_else(|| lowest_timestamp_if_cheap(batch)).unwrap_or(timestamps::UNKNOWN);
-        self.spans().push(frame.next_offset(), frame.frame_len() as u64, lowest);
-        if position == 0 {
-            self.set_first_append_time(frame.append_time);
+            max_timestamp = max_timestamp.max(max_record_timestamp(frame, batch));
+            position += frame.frame_len() as u64;
         }
         self.is_index_stored.store(false, Ordering::Relaxed);
-        self.max_timestamp.fetch_max(max_record_timestamp(frame, batch).0, Ordering::Release);
-        self.last_append_time.store(frame.append_time.0, Ordering::Release);
-        self.end.store(frame.next_offset().0, Ordering::Release);
-        self.position.store(position + frame.frame_len() as u64, Ordering::Release);
+        self.max_timestamp.fetch_max(max_timestamp.0, Ordering::Release);
+        self.last_append_time.store(last.append_time.0, Ordering::Release);
+        self.end.store(last.next_offset().0, Ordering::Release);
+        self.position.store(position, Ordering::Release);
     }
 
     /// Keeps frames in memory that are pushed next, instead of being written first.
@@ -399,11 +415,6 @@ impl Segment {
         self.deferred().expect("one sync writes them").write_to(file)?;
         self.deferred.store(None);
         Ok(())
-    }
-
-    /// Notes that the next frame is the first of an append.
-    pub(crate) fn begin_append(&self, base_offset: Offset) {
-        *lock(&self.last_append) = Some((base_offset, self.position()));
     }
 
     /// The position of the latest append, if it starts at `offset`.

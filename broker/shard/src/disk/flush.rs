@@ -240,7 +240,7 @@ impl Worker {
 
     fn timed_io<T>(&self, partition: TopicPartition, work: impl FnOnce() -> T) -> T {
         match &self.health {
-            Some((health, thread)) => health.timed_io(*thread, partition, work),
+            Some((health, thread)) => health.timed_io(*thread, partition, work).0,
             None => work(),
         }
     }

@@ -3,7 +3,6 @@
 use std::io;
 use std::sync::Arc;
 use std::thread::JoinHandle;
-use std::time::Instant;
 
 use quire_base::threads;
 use quire_protocol::TopicPartition;
@@ -36,9 +35,11 @@ impl JournalWriter {
     ) -> io::Result<(JournalWriter, JoinHandle<()>)> {
         let (sender, rounds) = task_queue::channel();
         let thread = threads::spawn("journal".to_owned(), move || {
+            let mut taken = Vec::new();
             while let Some(first) = rounds.recv() {
-                let waiting = std::iter::from_fn(|| rounds.try_recv());
-                commit([first].into_iter().chain(waiting).collect(), &metrics, &health, health_index);
+                taken.push(first);
+                rounds.take_all(&mut taken);
+                commit(&mut taken, &metrics, &health, health_index);
             }
         })?;
         Ok((JournalWriter(sender), thread))
@@ -52,19 +53,18 @@ impl JournalWriter {
     }
 }
 
-fn commit(mut rounds: Vec<Round>, metrics: &ShardMetrics, health: &DiskHealth, health_index: usize) {
+/// Commits the jobs of the rounds, and empties `rounds`.
+fn commit(rounds: &mut Vec<Round>, metrics: &ShardMetrics, health: &DiskHealth, health_index: usize) {
     let mut jobs = std::mem::take(&mut rounds[0].jobs);
     rounds.iter_mut().for_each(|round| jobs.append(&mut round.jobs));
     let bytes = jobs.iter().map(Job::synced_bytes).sum();
-    let began = Instant::now();
     let run = || metrics.count_syncs(|| Job::run_together(jobs));
-    let results = health.timed_io(health_index, rounds[0].partitions[0], run);
-    let took = began.elapsed();
+    let (results, took) = health.timed_io(health_index, rounds[0].partitions[0], run);
     health.record_sync(bytes, took);
     metrics.sync_seconds.record(took);
     metrics.journaled_bytes.increment(bytes);
     let mut results = results.into_iter();
-    for Round { partitions, back, .. } in rounds {
+    for Round { partitions, back, .. } in rounds.drain(..) {
         let done = partitions.into_iter().zip(&mut results);
         back.send_batched(done.map(|(partition, done)| Event::Done(partition, TaskDone::Job(done))));
     }

@@ -101,9 +101,10 @@ impl<T> Receiver<T> {
         woken.iter().for_each(Thread::unpark);
     }
 
-    /// Returns a task if one waits.
-    pub(crate) fn try_recv(&self) -> Option<T> {
-        self.lock().tasks.pop()
+    /// Moves the tasks that wait to `taken`.
+    pub(crate) fn take_all(&self, taken: &mut Vec<T>) {
+        let mut state = self.lock();
+        taken.extend(std::iter::from_fn(|| state.tasks.pop()));
     }
 
     fn lock(&self) -> MutexGuard<'_, QueueState<T>> {

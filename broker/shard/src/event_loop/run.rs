@@ -61,6 +61,8 @@ pub(super) struct EventLoop {
     inbox: Inbox,
     outputs: Outputs,
     clock: Arc<dyn Clock>,
+    /// The requests on their way from the queue to `events`. Only the memory outlasts a round.
+    requests: Vec<Request>,
     /// The events of the next round.
     events: Vec<Event>,
     tasks: Vec<(TopicPartition, Task)>,
@@ -138,6 +140,7 @@ impl EventLoop {
             inbox,
             outputs,
             clock,
+            requests: Vec::new(),
             events: Vec::new(),
             tasks: Vec::new(),
             write_blocker: None,
@@ -171,7 +174,8 @@ impl EventLoop {
     fn try_light_round(&mut self) -> AfterRound {
         self.collect_events();
         let now = self.clock.now();
-        let is_due = self.shard.deadline().is_some_and(|deadline| deadline <= now.time);
+        let mut deadline = self.shard.deadline();
+        let is_due = deadline.is_some_and(|deadline| deadline <= now.time);
         if is_due || self.shard.is_closing() {
             return AfterRound::WakeThread;
         }
@@ -183,8 +187,9 @@ impl EventLoop {
             let ended = self.run_round(now);
             self.placement.on_light_round(now.time, ended);
             self.outputs.light_nanos.fetch_add(ended.since(now.time).as_nanos() as u64, Ordering::Relaxed);
+            deadline = self.shard.deadline();
         }
-        match self.shard.deadline().filter(|deadline| *deadline < self.thread_wakes_at) {
+        match deadline.filter(|deadline| *deadline < self.thread_wakes_at) {
             Some(deadline) => AfterRound::WakeIn(deadline.since(now.time)),
             None => AfterRound::Wait,
         }
@@ -194,15 +199,16 @@ impl EventLoop {
     fn collect_events(&mut self) {
         let mut context = Context::from_waker(&self.inbox.waker);
         loop {
-            if self.events.len() >= limits::SHARD_ROUND_EVENTS {
+            let room = limits::SHARD_ROUND_EVENTS.saturating_sub(self.events.len());
+            if room == 0 {
                 // The queue has not registered the waker, and may hold more requests.
                 self.inbox.waker.wake_by_ref();
                 break;
             }
-            match self.inbox.requests.poll_recv(&mut context) {
-                Poll::Ready(Some(request)) => self.events.push(request.into()),
+            match self.inbox.requests.poll_recv_many(&mut context, &mut self.requests, room) {
                 // The next sender wakes the task. If all senders are gone, only direct events can come.
-                Poll::Pending | Poll::Ready(None) => break,
+                Poll::Pending | Poll::Ready(0) => break,
+                Poll::Ready(_) => self.events.extend(self.requests.drain(..).map(Event::from)),
             }
         }
         self.events.extend(self.inbox.direct.try_iter());

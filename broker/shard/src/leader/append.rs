@@ -1,7 +1,9 @@
 //! Writes a leader's queued batches to its log, in groups, and queues their replies.
 
+use std::borrow::{Borrow, BorrowMut};
+
 use quire_engine::condition::ConditionCheck;
-use quire_engine::producer::{AppendedBatch, ProducerBatch, ProducerOwner};
+use quire_engine::producer::{AppendedBatch, ProducerBatch};
 use quire_engine::replication::LeaderInput;
 use quire_host::clock::Now;
 use quire_protocol::Timestamp;
@@ -9,14 +11,14 @@ use quire_protocol::batch::TimestampType;
 use quire_protocol::frame::{Chain, FrameHeader};
 use quire_protocol::stream::{Ack, Acks};
 use quire_protocol::topic_config::MessageTimestampType;
-use quire_storage::{AppendContext, AppendError, AppendErrorKind, NewBatch};
+use quire_storage::{AppendContext, AppendErrorKind, NewBatch};
 
 use super::linger::{CommitGroup, Lingers};
 use super::{LeaderRole, QueuedBatch, has_stream_failed};
 use crate::error::RequestError;
 use crate::leader::admission::{self, NotAppended};
 use crate::leader::conditional::ConditionalBatch;
-use crate::leader::waiters::PendingReply;
+use crate::leader::waiters::{PendingReply, Waiters};
 use crate::replica::PartitionCore;
 use crate::task::Task;
 
@@ -49,7 +51,7 @@ impl LeaderRole {
         while self.copies.has_batches() && self.can_append() {
             let at = self.append_context(core, now);
             match self.copies.append_group(core, at) {
-                Ok(()) => self.on_appended(core, now, &[], []),
+                Ok(()) => self.on_appended(core, now),
                 Err(kind) => self.on_append_error(core, now, &kind),
             }
         }
@@ -95,15 +97,22 @@ impl LeaderRole {
     }
 
     /// Appends a batch in a write of its own, because the next one is decided by the result.
-    pub(super) fn append_conditional(&mut self, core: &mut PartitionCore, now: Now, next: ConditionalBatch) {
-        match self.write_to_log(core, now, vec![next.batch], [next.pending.permit.owner]) {
+    pub(super) fn append_conditional(
+        &mut self,
+        core: &mut PartitionCore,
+        now: Now,
+        mut next: ConditionalBatch,
+    ) {
+        let at = self.append_context(core, now);
+        match core.log.append_in_place(std::slice::from_mut(&mut next.batch), at) {
             Ok(frames) => {
-                self.conditional.finish_batch(frames.first().map(|frame| frame.base_offset));
-                self.on_appended(core, now, &frames, [next.pending]);
+                self.conditional.finish_batch(Some(frames[0].base_offset));
+                on_batch_appended(core, &mut self.waiters, &frames[0], &next.batch, next.pending);
+                count_appended(core, &frames);
+                self.on_appended(core, now);
             }
-            Err(AppendError { kind, mut batches }) => {
-                let batch = batches.pop().expect("a failed append returns its batches");
-                self.conditional.put_back(ConditionalBatch { batch, ..next });
+            Err(kind) => {
+                self.conditional.put_back(next);
                 self.on_append_error(core, now, &kind);
             }
         }
@@ -115,43 +124,18 @@ impl LeaderRole {
             Ok(count) => count,
             Err(first) => return self.reply_to_first(core, first),
         };
-        let group =
-            self.queued.drain(..count).map(|queued| (queued.batch, (queued.enlisted, queued.pending)));
-        let (batches, replies): (Vec<_>, Vec<_>) = group.unzip();
-        let owners = replies.iter().map(|(_, pending)| pending.permit.owner);
-        match self.write_to_log(core, now, batches, owners) {
+        let at = self.append_context(core, now);
+        match core.log.append_in_place(&mut self.queued.make_contiguous()[..count], at) {
             Ok(frames) => {
-                self.on_appended(core, now, &frames, replies.into_iter().map(|(_, pending)| pending))
-            }
-            Err(AppendError { kind, batches }) => {
-                for (batch, (enlisted, pending)) in batches.into_iter().zip(replies).rev() {
-                    self.queued.push_front(QueuedBatch { batch, enlisted, pending });
+                for (frame, queued) in frames.iter().zip(self.queued.drain(..count)) {
+                    on_batch_appended(core, &mut self.waiters, frame, &queued.batch, queued.pending);
                 }
-                self.on_append_error(core, now, &kind);
+                count_appended(core, &frames);
+                self.on_appended(core, now);
             }
+            Err(kind) => self.on_append_error(core, now, &kind),
         }
         core.producers.clear_admitted();
-    }
-
-    /// Appends batches with one write, and records them in the producer state.
-    pub(super) fn write_to_log(
-        &self,
-        core: &mut PartitionCore,
-        now: Now,
-        batches: Vec<NewBatch>,
-        owners: impl IntoIterator<Item = ProducerOwner>,
-    ) -> Result<Vec<FrameHeader>, AppendError> {
-        let parsed: Vec<_> =
-            batches.iter().map(|batch| ProducerBatch::parse(&batch.header, &batch.bytes)).collect();
-        let frames = core.log.append(batches, self.append_context(core, now))?;
-        for ((frame, batch), owner) in frames.iter().zip(parsed).zip(owners) {
-            let Some(batch) = batch else { continue };
-            core.producers.record(&batch, frame);
-            if let ProducerBatch::Plain(numbering) | ProducerBatch::Transactional(numbering) = batch {
-                core.producers.set_owner(numbering.producer.id, owner);
-            }
-        }
-        Ok(frames)
     }
 
     pub(super) fn append_context(&self, core: &PartitionCore, now: Now) -> AppendContext {
@@ -233,31 +217,12 @@ impl LeaderRole {
         self.waiters.queue_ack(pending, original.end(), ack);
     }
 
-    pub(super) fn on_appended(
-        &mut self,
-        core: &mut PartitionCore,
-        now: Now,
-        frames: &[FrameHeader],
-        replies: impl IntoIterator<Item = PendingReply>,
-    ) {
-        for (frame, pending) in frames.iter().zip(replies) {
-            let ack = Ack {
-                base_offset: frame.base_offset,
-                append_time: frame.append_time,
-                leader_epoch: frame.leader_epoch,
-                log_start: core.log.start_offset(),
-                replicas_on_disk: 0,
-                chain: frame.chain,
-            };
-            self.waiters.queue_ack(pending, frame.next_offset(), ack);
-            core.metrics.appended_records.increment(frame.next_offset().0 - frame.base_offset.0);
-            core.metrics.appended_bytes.increment(frame.frame_len() as u64);
-        }
+    pub(super) fn on_appended(&mut self, core: &mut PartitionCore, now: Now) {
         self.handle_input(core, now, LeaderInput::Appended { end: core.log.end_offset() });
         core.on_appended(now);
     }
 
-    /// Handles a failed append whose batches are queued again.
+    /// Handles a failed append whose batches are still queued.
     pub(super) fn on_append_error(&mut self, core: &mut PartitionCore, now: Now, kind: &AppendErrorKind) {
         match kind {
             AppendErrorKind::NoSpaceYet => self.awaits_space = true,
@@ -271,4 +236,46 @@ impl LeaderRole {
             }
         }
     }
+}
+
+impl Borrow<NewBatch> for QueuedBatch {
+    fn borrow(&self) -> &NewBatch {
+        &self.batch
+    }
+}
+
+impl BorrowMut<NewBatch> for QueuedBatch {
+    fn borrow_mut(&mut self) -> &mut NewBatch {
+        &mut self.batch
+    }
+}
+
+/// Records an appended batch in the producer state, and queues its acknowledgement.
+#[inline]
+fn on_batch_appended(
+    core: &mut PartitionCore,
+    waiters: &mut Waiters,
+    frame: &FrameHeader,
+    batch: &NewBatch,
+    pending: PendingReply,
+) {
+    if let Some(parsed) = ProducerBatch::parse(&batch.header, &batch.bytes) {
+        core.producers.record_for(pending.permit.owner, &parsed, frame);
+    }
+    let ack = Ack {
+        base_offset: frame.base_offset,
+        append_time: frame.append_time,
+        leader_epoch: frame.leader_epoch,
+        log_start: core.log.start_offset(),
+        replicas_on_disk: 0,
+        chain: frame.chain,
+    };
+    waiters.queue_ack(pending, frame.next_offset(), ack);
+}
+
+fn count_appended(core: &PartitionCore, frames: &[FrameHeader]) {
+    core.metrics
+        .appended_records
+        .increment(frames.iter().map(|frame| u64::from(frame.last_offset_delta) + 1).sum());
+    core.metrics.appended_bytes.increment(frames.iter().map(|frame| frame.frame_len() as u64).sum());
 }

@@ -51,6 +51,7 @@ impl LeaderRole {
     }
 
     /// Queues a batch for the next append, or holds it back.
+    #[inline]
     pub(super) fn enqueue(&mut self, queued: QueuedBatch) {
         match &mut self.held {
             Some(held) if held.must_hold(&queued) => held.batches.push_back(queued),

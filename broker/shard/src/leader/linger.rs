@@ -30,8 +30,8 @@ impl CommitGroup {
     /// Returns `None` if the leader is the only in-sync replica.
     pub(crate) fn of(leader: &Leader) -> Option<CommitGroup> {
         let is_synced = leader.sync() == Sync::Always;
-        (leader.in_sync().len() > 1)
-            .then(|| CommitGroup(FxBuildHasher.hash_one((leader.in_sync(), is_synced))))
+        (leader.in_sync_ids().len() > 1)
+            .then(|| CommitGroup(FxBuildHasher.hash_one((leader.in_sync_ids(), is_synced))))
     }
 }
 

@@ -561,10 +561,12 @@ impl LeaderRole {
 
     pub(crate) fn deadline(&self) -> Option<Time> {
         let handover = if self.waiters.is_empty() { None } else { self.handover.as_ref() };
-        [self.leader.deadline(), self.clock_check_at, self.held_deadline(), handover.map(|it| it.ends_at)]
-            .into_iter()
-            .flatten()
-            .min()
+        Time::earliest([
+            self.leader.deadline(),
+            self.clock_check_at,
+            self.held_deadline(),
+            handover.map(|it| it.ends_at),
+        ])
     }
 
     pub(crate) fn role(&self, assignment: &Assignment) -> PartitionRole {

@@ -98,6 +98,7 @@ impl Waiters {
     }
 
     /// Queues the acknowledgement of a batch that ends at `end`. With `acks = none` there is none.
+    #[inline]
     pub(crate) fn queue_ack(&mut self, pending: PendingReply, end: Offset, ack: Ack) {
         if pending.acks == Acks::Leader {
             self.leader_queued_end = self.leader_queued_end.max(end);

@@ -74,7 +74,7 @@ impl IdleLogs {
     }
 
     pub(crate) fn deadline(&self) -> Option<Time> {
-        self.checkpoints.deadline().into_iter().chain(self.markers.deadline()).min()
+        Time::earliest([self.checkpoints.deadline(), self.markers.deadline()])
     }
 }
 

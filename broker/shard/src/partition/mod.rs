@@ -585,7 +585,7 @@ impl Partition {
             Role::Resuming(resuming) => resuming.deadline(),
             Role::Idle => None,
         };
-        [self.core.sync_due(), role, self.repair.deadline()].into_iter().flatten().min()
+        Time::earliest([self.core.sync_due(), role, self.repair.deadline()])
     }
 
     /// Returns whether the log failed because of a shortage and has no running job.

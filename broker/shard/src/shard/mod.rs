@@ -52,6 +52,8 @@ pub struct Shard {
     pub(crate) replication: FollowedLeaders,
     /// Partitions to process at the end of this round.
     touched: Vec<TopicPartition>,
+    /// The tasks of the partition that is being processed. Only the memory outlasts a round.
+    jobs: Vec<Task>,
     /// When partitions must be processed even if no event arrives.
     deadlines: BTreeSet<(Time, TopicPartition)>,
     /// The resource that each blocked log is short of. Outlives a reopening of the log.
@@ -101,6 +103,7 @@ impl Shard {
             slots: Slots::default(),
             replication: FollowedLeaders::new(),
             touched: Vec::new(),
+            jobs: Vec::new(),
             deadlines: BTreeSet::new(),
             shortages: BTreeMap::new(),
             retention_interval,
@@ -229,7 +232,7 @@ impl Shard {
     pub fn write(&mut self, now: Now, tasks: &mut Vec<(TopicPartition, Task)>) {
         self.run_timers(now, tasks);
         self.release_lingering(now);
-        let mut jobs = Vec::new();
+        let mut jobs = std::mem::take(&mut self.jobs);
         for at in 0..self.touched.len() {
             let id = self.touched[at];
             let Some(Slot::Open { partition, end }) = self.slots.get_mut(&id) else { continue };
@@ -276,6 +279,7 @@ impl Shard {
             }
             self.send_outbound(id);
         }
+        self.jobs = jobs;
         self.evict_producers(now);
     }
 
@@ -305,12 +309,15 @@ impl Shard {
     pub fn deadline(&self) -> Option<Time> {
         let first = self.deadlines.first().map(|(due, _)| *due);
         let scrub = self.scrubbing.as_ref().and_then(ScrubSchedule::next_step_time);
-        [first, scrub, self.journaled.next_check(), self.idle.deadline(), Some(self.retention_due)]
-            .into_iter()
-            .flatten()
-            .chain(self.backlog.deadline())
-            .chain(self.lingers.deadline())
-            .min()
+        Time::earliest([
+            first,
+            scrub,
+            self.journaled.next_check(),
+            self.idle.deadline(),
+            Some(self.retention_due),
+            self.backlog.deadline(),
+            self.lingers.deadline(),
+        ])
     }
 
     /// Returns why some of the shard's logs cannot write, if any cannot.

@@ -441,21 +441,22 @@ impl Job {
     /// # Panics
     /// If a job does not [use](Job::uses_journal) the journal of the first.
     pub fn run_together(jobs: Vec<Job>) -> Vec<JobDone> {
-        let (works, points): (Vec<&JournalWork>, Vec<Checkpoint>) = jobs
-            .iter()
-            .map(|job| match &job.task {
-                Task::Journal(work, point) => (work, *point),
-                _ => panic!("only jobs of the journal run together"),
-            })
-            .unzip();
+        let works: Vec<&JournalWork> = jobs.iter().map(|job| job.journal_work().0).collect();
         let Some(journal) = works.first().map(|work| &work.journal) else { return Vec::new() };
         assert!(works.iter().all(|work| work.journal == *journal), "a commit belongs to one journal");
-        let results = works.iter().zip(points).zip(journal.commit(&works));
+        let results = jobs.iter().map(Job::journal_work).zip(journal.commit(&works));
         results
             .map(|((work, point), deadline)| JobDone {
-                outcome: Outcome::Journaled { point, bytes: work.frames.len(), deadline },
+                outcome: Outcome::Journaled { point: *point, bytes: work.frames.len(), deadline },
             })
             .collect()
+    }
+
+    fn journal_work(&self) -> (&JournalWork, &Checkpoint) {
+        match &self.task {
+            Task::Journal(work, point) => (work, point),
+            _ => panic!("only jobs of the journal run together"),
+        }
     }
 
     /// Runs the job on the calling thread, which blocks on disk I/O, and returns its result.

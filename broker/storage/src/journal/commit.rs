@@ -53,8 +53,8 @@ impl Journal {
         let (position, free) = self.state().free_space(capacity);
         let room = free.saturating_sub(capacity / RESERVED_PART).min(COMMIT_BYTES_MAX);
         let entry_len = |work: &JournalWork| entry::HEADER_LEN as u64 + work.frames.len();
-        let mut commit = CommitBuffer::new(ring.name, position);
-        commit.reserve(works.iter().map(|work| entry_len(work)).sum::<u64>().min(room));
+        let entries_len: u64 = works.iter().map(|work| entry_len(work)).sum();
+        let mut commit = CommitBuffer::with_capacity(ring.name, position, entries_len.min(room));
 
         let mut locations = Vec::with_capacity(works.len());
         for work in works {
@@ -65,9 +65,10 @@ impl Journal {
             }
             let mut state = self.state();
             // A commit that fails can still reach the disk.
-            state.index.log(work.partition).last_commit = Some(position);
+            let log = state.index.log(work.partition);
+            log.last_commit = Some(position);
+            let is_first = !log.has_live_entries();
             state.contents.add(work.partition.topic, position + len);
-            let is_first = state.index.live(work.partition).is_empty();
             drop(state);
             let kind = if is_first { EntryKind::First } else { EntryKind::Next };
             let frames = work.frames.as_bytes();
@@ -86,7 +87,8 @@ impl Journal {
         }
 
         let mut state = self.state();
-        let due = works.iter().zip(locations).map(|(work, location)| {
+        // With `locations` first, the result reuses its memory.
+        let due = locations.into_iter().zip(works).map(|(location, work)| {
             let first_commit = state.index.add(work.partition, position, location?);
             Some(first_commit + lifetime(work.partition, capacity))
         });

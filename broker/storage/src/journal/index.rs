@@ -40,6 +40,12 @@ pub(super) enum Owner {
     WriteBack,
 }
 
+impl LogEntries {
+    pub(super) fn has_live_entries(&self) -> bool {
+        !self.live.is_empty()
+    }
+}
+
 impl Index {
     pub(super) fn log(&mut self, partition: TopicPartition) -> &mut LogEntries {
         self.logs.entry(partition).or_default()

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use bytes::{Buf, BufMut};
+use bytes::Buf;
 
 use super::entry::{self, Entry};
 use crate::disk::{Disk, DiskFile, OpenMode};
@@ -198,15 +198,15 @@ impl CommitHeader {
         (is_possible && header.encode(name) == bytes[..HEADER_LEN]).then_some(header)
     }
 
-    fn encode(&self, name: RingName) -> Vec<u8> {
-        let mut bytes = Vec::with_capacity(HEADER_LEN);
-        bytes.put_slice(&MAGIC);
-        bytes.put_u32_le(self.len);
-        bytes.put_u64_le(self.position);
-        bytes.put_u64_le(self.tail);
+    fn encode(&self, name: RingName) -> [u8; HEADER_LEN] {
+        let mut bytes = [0; HEADER_LEN];
+        bytes[..4].copy_from_slice(&MAGIC);
+        bytes[4..8].copy_from_slice(&self.len.to_le_bytes());
+        bytes[8..16].copy_from_slice(&self.position.to_le_bytes());
+        bytes[16..24].copy_from_slice(&self.tail.to_le_bytes());
         let mut hasher = name.seed(self.position);
-        hasher.update(&bytes);
-        bytes.put_u32_le(hasher.finalize());
+        hasher.update(&bytes[..24]);
+        bytes[24..].copy_from_slice(&hasher.finalize().to_le_bytes());
         bytes
     }
 
@@ -218,17 +218,20 @@ impl CommitHeader {
 
 impl CommitBuffer {
     pub(super) fn new(name: RingName, position: u64) -> CommitBuffer {
-        CommitBuffer { name, position, bytes: vec![0; HEADER_LEN] }
+        CommitBuffer::with_capacity(name, position, 0)
+    }
+
+    /// Allocates room for entries of `len` bytes and for the padding, so that no entry is copied twice.
+    pub(super) fn with_capacity(name: RingName, position: u64, len: u64) -> CommitBuffer {
+        let end = (position + HEADER_LEN as u64 + len).next_multiple_of(BLOCK_BYTES);
+        let mut bytes = Vec::with_capacity((end - position) as usize);
+        bytes.extend_from_slice(&[0; HEADER_LEN]);
+        CommitBuffer { name, position, bytes }
     }
 
     /// The bytes that the commit takes in the ring after `more` are added.
     pub(super) fn padded_len_with(&self, more: u64) -> u64 {
         (self.position + self.bytes.len() as u64 + more).next_multiple_of(BLOCK_BYTES) - self.position
-    }
-
-    /// Allocates room for entries of `len` bytes and for the padding, so that no entry is copied twice.
-    pub(super) fn reserve(&mut self, len: u64) {
-        self.bytes.reserve_exact(self.padded_len_with(len) as usize - self.bytes.len());
     }
 
     pub(super) fn is_empty(&self) -> bool {

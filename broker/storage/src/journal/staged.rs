@@ -34,9 +34,9 @@ impl StagedFrames {
         StagedFrames { budget, used_bytes_max, allocated_bytes: 0, bytes: Vec::new() }
     }
 
-    /// Appends the parts, which have `len` bytes together. Returns `false`, and appends nothing, if they exceed the budget.
+    /// Lets `copy` append `len` bytes. Returns `false`, and appends nothing, if they exceed the budget.
     #[must_use]
-    pub(crate) fn try_extend<'a>(&mut self, len: usize, parts: impl Iterator<Item = &'a [u8]>) -> bool {
+    pub(crate) fn try_extend(&mut self, len: usize, copy: impl FnOnce(&mut Vec<u8>)) -> bool {
         // The budget counts allocated bytes. Doubling keeps many small appends cheap.
         let end = self.bytes.len() + len;
         if end > self.allocated_bytes {
@@ -51,9 +51,13 @@ impl StagedFrames {
             self.allocated_bytes = wanted;
         }
 
-        parts.for_each(|part| self.bytes.extend_from_slice(part));
-        assert_eq!(self.bytes.len(), end, "the parts have the announced length");
+        copy(&mut self.bytes);
+        assert_eq!(self.bytes.len(), end, "the copy has the announced length");
         true
+    }
+
+    pub(crate) fn remove_last(&mut self, len: usize) {
+        self.bytes.truncate(self.bytes.len() - len);
     }
 
     pub(crate) fn as_bytes(&self) -> &[u8] {
@@ -87,15 +91,15 @@ mod tests {
         let half = vec![7; BUDGET_BYTES / 2];
         let [mut first, mut second, mut third] =
             [(); 3].map(|()| StagedFrames::new(Arc::clone(&budget), true));
-        assert!(first.try_extend(half.len(), [&half[..]].into_iter()));
-        assert!(!StagedFrames::new(Arc::clone(&budget), false).try_extend(1, [&b"x"[..]].into_iter()));
-        assert!(second.try_extend(half.len(), [&half[..]].into_iter()));
+        assert!(first.try_extend(half.len(), |out| out.extend(&half)));
+        assert!(!StagedFrames::new(Arc::clone(&budget), false).try_extend(1, |out| out.extend(b"x")));
+        assert!(second.try_extend(half.len(), |out| out.extend(&half)));
 
-        assert!(!third.try_extend(1, [&b"x"[..]].into_iter()));
+        assert!(!third.try_extend(1, |out| out.extend(b"x")));
         assert_eq!(third.len(), 0);
 
         drop(first);
-        assert!(third.try_extend(3, [&b"x"[..], b"yz"].into_iter()));
+        assert!(third.try_extend(3, |out| out.extend(b"xyz")));
         assert_eq!(third.as_bytes(), b"xyz");
     }
 }

@@ -20,7 +20,7 @@ impl Log {
     /// As [`Log::append`], and unless the batches continue the log without a gap. [`quire_protocol::batch::bridges`] fills one.
     pub fn append_copied(
         &mut self,
-        batches: Vec<NewBatch>,
+        mut batches: Vec<NewBatch>,
         at: AppendContext,
     ) -> Result<Vec<FrameHeader>, AppendError> {
         let mut next = self.end_offset().0;
@@ -28,7 +28,8 @@ impl Log {
             assert_eq!(batch.header.base_offset.0, next, "a copied batch keeps its offsets");
             next = batch.header.last_offset().0 + 1;
         }
-        self.append_batches(batches, AppendContext { timestamp_type: TimestampType::CreateTime, ..at }, true)
+        let at = AppendContext { timestamp_type: TimestampType::CreateTime, ..at };
+        self.append_batches(&mut batches, at, true).map_err(|kind| AppendError { kind, batches })
     }
 
     /// Holds back the first copied frame until the manifest has the log version that allows its flag.
@@ -44,13 +45,17 @@ impl Log {
         Err(AppendErrorKind::NoSpaceYet)
     }
 
-    pub(super) fn flag_as_copied(&self, frames: &mut [FrameHeader], batches: &[NewBatch]) {
+    pub(super) fn flag_as_copied<'a>(
+        &self,
+        frames: &mut [FrameHeader],
+        batches: impl Iterator<Item = &'a [u8]>,
+    ) {
         for (frame, batch) in frames.iter_mut().zip(batches) {
             #[cfg(feature = "mutants")]
             if crate::mutant::flags_copies_as_compacted() {
                 frame.is_compacted = true;
             }
-            *frame = FrameHeader { is_copied: true, ..*frame }.resealed(self.shared.seed, &batch.bytes);
+            *frame = FrameHeader { is_copied: true, ..*frame }.resealed(self.shared.seed, batch);
         }
     }
 }

@@ -8,8 +8,6 @@
 //! Journaled frames are all in the active segment, or in the one that was just sealed. Whatever relies on the segments themselves waits
 //! for their sync: a checkpoint, a truncation, a close.
 
-use std::io::IoSlice;
-
 use quire_protocol::frame::FrameHeader;
 use quire_protocol::ids::Offset;
 
@@ -69,6 +67,14 @@ impl Journaling {
     /// Returns the copy's memory to the budget, because the log has failed and will not journal these frames.
     pub(super) fn discard_staged(&mut self) {
         self.has_unstaged_frames |= self.staged.take().is_some();
+    }
+
+    /// Removes the copy of the last `len` bytes, because their write has failed.
+    pub(super) fn unstage(&mut self, len: usize) {
+        if let Some(staged) = &mut self.staged {
+            staged.remove_last(len);
+        }
+        self.staged.take_if(|staged| staged.len() == 0);
     }
 
     /// Sends the next sync to the segment.
@@ -176,24 +182,25 @@ impl Log {
         self.maintenance.due.contains(DueJob::Checkpoint) || self.maintenance.due.contains(DueJob::MarkBehind)
     }
 
-    /// Keeps a copy of frames that were just written, as long as the journal may take all frames of the next sync.
-    pub(super) fn stage_for_journal(&mut self, written: &[IoSlice<'_>]) {
+    /// Lets `copy` add the `len` bytes of the frames that are written next, as long as the journal may take all frames of the next sync.
+    /// Returns the copied bytes, which the kernel writes faster than their many parts.
+    pub(super) fn stage_for_journal(&mut self, len: usize, copy: impl FnOnce(&mut Vec<u8>)) -> Option<&[u8]> {
         if self.journaling.has_unstaged_frames {
-            return;
+            return None;
         }
         let earlier = self.journaling.staged.take();
-        let len: usize = written.iter().map(|slice| slice.len()).sum();
         let fits = earlier.as_ref().map_or(0, StagedFrames::len) + (len as u64) < ENTRY_BYTES_MAX;
 
         let start = || self.journaling.lease.as_ref()?.journal.start_staging(self.options.is_synced);
         if fits
             && let Some(mut staged) = earlier.or_else(start)
-            && staged.try_extend(len, written.iter().map(|slice| &slice[..]))
+            && staged.try_extend(len, copy)
         {
             self.journaling.staged = Some(staged);
         } else {
             self.journaling.has_unstaged_frames = true;
         }
+        self.last_appended(len as u64)
     }
 
     /// Returns the work that journals all unsynced frames, unless the segments should be synced instead.

@@ -24,6 +24,7 @@ mod splitting;
 mod timestamps;
 mod transactions;
 
+use std::borrow::{Borrow, BorrowMut};
 use std::io::{self, IoSlice};
 use std::path::Path;
 use std::sync::Arc;
@@ -334,32 +335,61 @@ impl Log {
     /// beyond the log end, or the batches exceed the largest segment.
     pub fn append(
         &mut self,
-        batches: Vec<NewBatch>,
+        mut batches: Vec<NewBatch>,
         at: AppendContext,
     ) -> Result<Vec<FrameHeader>, AppendError> {
+        self.append_in_place(&mut batches, at).map_err(|kind| AppendError { kind, batches })
+    }
+
+    /// Like [`Log::append`], for batches that stay with the caller. The batches get their offsets, even if the write fails.
+    ///
+    /// # Errors
+    /// If the batches cannot be written now.
+    ///
+    /// # Panics
+    /// As [`Log::append`].
+    pub fn append_in_place(
+        &mut self,
+        batches: &mut [impl BorrowMut<NewBatch>],
+        at: AppendContext,
+    ) -> Result<Vec<FrameHeader>, AppendErrorKind> {
         self.append_batches(batches, at, false)
     }
 
     fn append_batches(
         &mut self,
-        mut batches: Vec<NewBatch>,
+        batches: &mut [impl BorrowMut<NewBatch>],
         at: AppendContext,
         is_copied: bool,
-    ) -> Result<Vec<FrameHeader>, AppendError> {
+    ) -> Result<Vec<FrameHeader>, AppendErrorKind> {
         assert!(at.leader_epoch >= self.tail.leader_epoch, "a leader appends in its own epoch");
         assert!(at.high_watermark <= self.tail.next_offset, "the high watermark is within the log");
         if batches.is_empty() {
             return Ok(Vec::new());
         }
-        let records = batches.iter().map(|batch| u64::from(batch.header.last_offset_delta) + 1).sum();
-        let bytes = batches.iter().map(|batch| (frame::HEADER_LEN + batch.bytes.len()) as u64).sum();
-        match self
-            .prepare_append(bytes, records)
-            .and_then(|file| self.write(&*file, &mut batches, &at, is_copied))
-        {
-            Ok(frames) => Ok(frames),
-            Err(kind) => Err(AppendError { kind, batches }),
+        let records = borrow_all(batches).map(|batch| u64::from(batch.header.last_offset_delta) + 1).sum();
+        let len: usize = borrow_all(batches).map(|batch| frame::HEADER_LEN + batch.bytes.len()).sum();
+        let file = self.prepare_append(len as u64, records)?;
+        if is_copied {
+            self.gate_copied_frames()?;
         }
+        let is_transactional = borrow_all(batches).any(|batch| batch.header.is_transactional);
+        if is_transactional {
+            self.gate_transactional_frames(borrow_all(batches).map(|batch| &batch.bytes[..]))?;
+        }
+
+        let mut frames = self.frame_batches(batches, &at);
+        let batches = borrow_all(batches);
+        let bytes = batches.clone().map(|batch| &batch.bytes[..]);
+        if is_copied {
+            self.flag_as_copied(&mut frames, bytes.clone());
+        }
+        self.write_new_frames(&*file, len, &frames, bytes.clone())?;
+        if is_transactional {
+            self.track_transactions(&frames, bytes);
+        }
+        self.publish_appended(&frames, batches.map(|batch| (&batch.bytes[..], batch.header.min_timestamp)));
+        Ok(frames)
     }
 
     /// Records that `leader_epoch` starts at the log end, and schedules the checkpoint that makes this durable. A log that is new, or
@@ -718,48 +748,38 @@ impl Log {
         Ok(Arc::clone(file))
     }
 
-    fn write(
+    /// Writes headers and batches, which have `len` bytes together, at the end of the active segment.
+    fn write_new_frames<'a>(
         &mut self,
         file: &dyn DiskFile,
-        batches: &mut [NewBatch],
-        at: &AppendContext,
-        is_copied: bool,
-    ) -> Result<Vec<FrameHeader>, AppendErrorKind> {
-        if is_copied {
-            self.gate_copied_frames()?;
-        }
-        let is_transactional = batches.iter().any(|batch| batch.header.is_transactional);
-        if is_transactional {
-            self.gate_transactional_frames(batches.iter().map(|batch| &batch.bytes[..]))?;
-        }
-        let active = self.active.as_ref().expect("space was found in it");
-        let position = active.segment.position();
-        let mut frames = self.frame_batches(batches, at);
-        if is_copied {
-            self.flag_as_copied(&mut frames, batches);
-        }
-        let headers: Vec<_> = frames.iter().map(FrameHeader::encode).collect();
-        let slices: Vec<_> = headers
-            .iter()
-            .zip(batches.iter())
-            .flat_map(|(header, batch)| [IoSlice::new(header), IoSlice::new(&batch.bytes)])
-            .collect();
-        if let Err(error) = file.write_at(position, &slices) {
-            return Err(self.on_write_error(file, position, &error));
-        }
-        self.stage_for_journal(&slices);
-        if is_transactional {
-            self.track_transactions(&frames, batches.iter().map(|batch| &batch.bytes[..]));
-        }
-        self.publish_appended(
-            &frames,
-            batches.iter().map(|batch| (&batch.bytes[..], batch.header.min_timestamp)),
-        );
-        Ok(frames)
+        len: usize,
+        frames: &[FrameHeader],
+        batches: impl Iterator<Item = &'a [u8]> + Clone,
+    ) -> Result<(), AppendErrorKind> {
+        let position = self.active.as_ref().expect("space was found in it").segment.position();
+        let copy = |out: &mut Vec<u8>| {
+            for (frame, batch) in frames.iter().zip(batches.clone()) {
+                out.extend_from_slice(&frame.encode());
+                out.extend_from_slice(batch);
+            }
+        };
+        let written = match self.stage_for_journal(len, copy) {
+            Some(staged) => file.write_at(position, &[IoSlice::new(staged)]),
+            None => {
+                let headers: Vec<_> = frames.iter().map(FrameHeader::encode).collect();
+                let parts = headers.iter().zip(batches).flat_map(|(header, batch)| [&header[..], batch]);
+                file.write_at(position, &Vec::from_iter(parts.map(IoSlice::new)))
+            }
+        };
+        written.map_err(|error| self.on_write_error(file, position, len, &error))
     }
 
     /// Turns the batches into frames that continue the log: assigns offsets, append time and chain.
-    fn frame_batches(&self, batches: &mut [NewBatch], at: &AppendContext) -> Vec<FrameHeader> {
+    fn frame_batches(
+        &self,
+        batches: &mut [impl BorrowMut<NewBatch>],
+        at: &AppendContext,
+    ) -> Vec<FrameHeader> {
         let last = self.tail.last_append_time;
         let lead_ms = last.0.saturating_sub(at.now.0);
         let is_set_back = at.may_set_back && lead_ms > limits::CLOCK_JUMP_MIN.as_millis() as i64;
@@ -785,12 +805,19 @@ impl Log {
             (base_offset, chain) = (frame.next_offset(), frame.chain);
             frame
         };
-        batches.iter_mut().map(seal).collect()
+        batches.iter_mut().map(BorrowMut::<NewBatch>::borrow_mut).map(seal).collect()
     }
 
     /// Handles a failed write. A full disk does not poison the log: bytes after the log end are ignored, and
     /// a later append overwrites them.
-    fn on_write_error(&mut self, file: &dyn DiskFile, position: u64, error: &io::Error) -> AppendErrorKind {
+    fn on_write_error(
+        &mut self,
+        file: &dyn DiskFile,
+        position: u64,
+        len: usize,
+        error: &io::Error,
+    ) -> AppendErrorKind {
+        self.journaling.unstage(len);
         if error.kind() == io::ErrorKind::StorageFull {
             // Zero the header, so that recovery does not resurrect the rejected frames. If this fails too,
             // the append may survive a crash, like one whose response was lost.
@@ -809,22 +836,17 @@ impl Log {
     fn publish_appended<'a>(
         &mut self,
         frames: &[FrameHeader],
-        batches: impl Iterator<Item = (&'a [u8], Option<Timestamp>)>,
+        batches: impl Iterator<Item = (&'a [u8], Option<Timestamp>)> + Clone,
     ) {
         if frames[0].append_time < self.tail.last_append_time {
             // The clock was set back. Retention can then estimate this segment's age from the next one.
             self.seal_active();
         }
-        let active = self.active.as_mut().expect("it was written");
-        active.segment.begin_append(frames[0].base_offset);
-        let mut bytes = 0;
-        for (frame, (batch, lowest)) in frames.iter().zip(batches) {
-            bytes += frame.frame_len() as u64;
-            active.segment.push(frame, batch, lowest);
+        self.active.as_ref().expect("it was written").segment.push(frames, batches);
+        for epoch in frames.chunk_by(|frame, next| frame.leader_epoch == next.leader_epoch) {
+            self.enter_epoch(epoch[0].leader_epoch, epoch[0].base_offset);
         }
-        for frame in frames {
-            self.enter_epoch(frame.leader_epoch, frame.base_offset);
-        }
+        let bytes: u64 = frames.iter().map(|frame| frame.frame_len() as u64).sum();
         let last = &frames[frames.len() - 1];
         let active = self.active.as_ref().expect("it was written");
         self.tail = Checkpoint {
@@ -861,4 +883,8 @@ impl Log {
         self.detach_deferred_frames();
         Arc::clone(self.poison.reason().expect("just set"))
     }
+}
+
+fn borrow_all(batches: &[impl Borrow<NewBatch>]) -> impl Iterator<Item = &NewBatch> + Clone {
+    batches.iter().map(Borrow::<NewBatch>::borrow)
 }

@@ -73,6 +73,11 @@ enum Stage {
 }
 
 impl RepairState {
+    /// Whether the log has no damage, and its file lists no holes.
+    fn is_settled(&self) -> bool {
+        self.stored.as_ref().is_some_and(Vec::is_empty) && !self.has_damage()
+    }
+
     /// Whether a segment is known to be damaged, or is about to be checked.
     pub(super) fn has_damage(&self) -> bool {
         !self.damaged.is_empty()
@@ -263,6 +268,10 @@ impl Log {
         {
             return None;
         }
+        // Every write of an intact log gets here twice.
+        if matches!(self.repairs.stage, Stage::Idle) && self.repairs.is_settled() {
+            return None;
+        }
         let step = self.discard_step().or_else(|| self.store_step()).or_else(|| self.repair_step())?;
         self.repairs.is_running = true;
         Some(Job::repair(step))
@@ -431,9 +440,9 @@ impl Log {
 
     /// Stores the holes once every reported segment is checked. A failure is not retried, because reading finds them again.
     fn store_step(&mut self) -> Option<RepairStep> {
-        let is_settled =
-            self.repairs.stored.as_ref().is_some_and(Vec::is_empty) && !self.repairs.has_damage();
-        if is_settled || !self.may_repair() || self.repairs.damaged.values().any(|damage| !damage.is_checked)
+        if self.repairs.is_settled()
+            || !self.may_repair()
+            || self.repairs.damaged.values().any(|damage| !damage.is_checked)
         {
             return None;
         }

@@ -54,7 +54,7 @@ impl Log {
 
         let headers: Vec<FrameHeader> = frames.iter().map(|frame| *frame.header()).collect();
         let records = last.header().next_offset().since(self.tail.next_offset);
-        let bytes = frames.iter().map(|frame| frame.len() as u64).sum();
+        let bytes: u64 = frames.iter().map(|frame| frame.len() as u64).sum();
         let file = self.prepare_append(bytes, records)?;
         self.gate_compacted_frames(&headers)?;
         if headers.iter().any(|header| header.is_copied) {
@@ -70,7 +70,7 @@ impl Log {
         if self.may_defer(bytes) {
             self.defer(frames);
         } else {
-            self.write_frames(&*file, frames)?;
+            self.write_frames(&*file, bytes as usize, frames)?;
         }
         if is_transactional {
             self.track_transactions(&headers, batches.clone());
@@ -125,12 +125,19 @@ impl Log {
         }
     }
 
-    fn write_frames(&mut self, file: &dyn DiskFile, frames: &[CheckedFrame]) -> Result<(), AppendErrorKind> {
+    fn write_frames(
+        &mut self,
+        file: &dyn DiskFile,
+        len: usize,
+        frames: &[CheckedFrame],
+    ) -> Result<(), AppendErrorKind> {
         let position = self.active.as_ref().expect("space was found in it").segment.position();
-        let slices: Vec<_> = frames.iter().map(|frame| IoSlice::new(frame)).collect();
-        file.write_at(position, &slices).map_err(|error| self.on_write_error(file, position, &error))?;
-        self.stage_for_journal(&slices);
-        Ok(())
+        let copy = |out: &mut Vec<u8>| frames.iter().for_each(|frame| out.extend_from_slice(frame));
+        let written = match self.stage_for_journal(len, copy) {
+            Some(staged) => file.write_at(position, &[IoSlice::new(staged)]),
+            None => file.write_at(position, &Vec::from_iter(frames.iter().map(|frame| IoSlice::new(frame)))),
+        };
+        written.map_err(|error| self.on_write_error(file, position, len, &error))
     }
 
     fn check_frame(&self, mut bytes: Bytes) -> Result<CheckedFrame, AppendFramesErrorKind> {

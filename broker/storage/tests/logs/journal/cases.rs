@@ -67,6 +67,21 @@ fn one_sync_makes_the_appends_of_all_logs_durable() {
     assert!(recovered.reports.iter().all(|report| !report.is_suspect && report.torn_tail.is_none()));
 }
 
+#[test]
+fn the_journal_takes_no_frame_whose_write_has_failed() {
+    let mut broker = started(1);
+    broker.append(0, 100, 2).expect("room");
+    broker.disk.inject(Fault::WriteFindsNoSpace { nth: 1 });
+    assert!(broker.append(0, 100, 3).is_none());
+    broker.append(0, 100, 4).expect("room");
+    let job = broker.logs[0].next_job(SYNC).expect("a sync is due");
+    assert!(job.uses_journal());
+    broker.logs[0].complete(job.run());
+
+    let frames = broker.frames(0).expect("they are intact");
+    assert_eq!((frames.len(), after_power_loss(&broker).frames(0)), (3, Ok(frames)));
+}
+
 /// Starts logs of `sync=interval` that have each synced two records.
 fn started_with_interval(logs: usize) -> Broker {
     let options = LogOptions { is_synced: false, ..LogOptions::default() };
