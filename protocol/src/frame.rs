@@ -449,9 +449,9 @@ mod tests {
                 Digest::Crc32c => batch[17..21].to_vec(),
                 Digest::Blake3 => blake3::hash(batch).as_bytes().to_vec(),
             };
-            let chained = [&[5; 32], &bytes[..52], &batch_digest].concat();
+            let chained = [&[5; 32][..], &bytes[..52], &batch_digest[..]].concat();
             assert_eq!(header.chain_after(&Chain([5; 32]), batch), Chain(blake3::hash(&chained).into()));
-            let checked = [&[7; 16], &[0; 4][..], &bytes[..84], &batch[..21]].concat();
+            let checked = [&[7; 16][..], &[0; 4][..], &bytes[..84], &batch[..21]].concat();
             assert_eq!(header.crc, crc32fast::hash(&checked));
         }
     }
