@@ -118,7 +118,7 @@ impl Client {
 }
 
 impl KeyReader {
-    /// The key's partition. Default: where the topic's producers put the key.
+    /// The key's partition. Default: every partition that can have the key.
     #[must_use]
     pub fn partition(mut self, partition: PartitionIndex) -> KeyReader {
         (self.partition, self.progress) = (Some(partition), None);

@@ -39,7 +39,7 @@ pub struct GetArgs {
     /// Write every record of the key, oldest first
     #[arg(long)]
     history: bool,
-    /// Look in this partition [default: where the topic's producers put the key]
+    /// Look in this partition [default: every partition that can have the key]
     #[arg(short, long, value_name = "N")]
     partition: Option<u32>,
     /// How a record is written

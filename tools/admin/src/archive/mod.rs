@@ -20,7 +20,7 @@ pub(crate) use status::ArchiveJson;
 /// Keep history in object storage.
 #[derive(Debug, Subcommand)]
 pub enum ArchiveCommand {
-    /// check the brokers' bucket, and start archiving the topics with remote.storage.enable
+    /// check the brokers' bucket, and start archiving all present and later topics
     Enable(enable::EnableArgs),
     /// store a restore point of the present moment
     Checkpoint(checkpoint::CheckpointArgs),

@@ -41,7 +41,7 @@ pub enum UserCommand {
     Password(PasswordArgs),
     /// Refuse all profiles, passwords, tokens and certificates with this name, and end their connections
     Revoke(RevokeArgs),
-    /// Revoke a user, and delete it with its permissions; its denials stay
+    /// Delete a user with its credentials and grants; this lifts a revocation of its name, and keeps its denials
     Delete(LockOutArgs),
 }
 
