@@ -145,6 +145,15 @@ fn trimmed_topic_is_read_from_log_start() {
             "{notes}"
         );
     }
+    for (expected, is_new) in [("3\n4\n", true), ("", false)] {
+        let (records, notes) =
+            home.output(&["consume", "t", "--group", "g", "--from", "1h", "--no-follow"], 0);
+        assert_eq!(
+            (&*records, notes.contains("were deleted from 1 partition")),
+            (expected, is_new),
+            "{notes}"
+        );
+    }
     let gone = home.expect_failure(&["consume", "t", "--from", "1"], 1);
     assert!(gone.contains("--from beginning reads what there is; partition 0 begins at 3"), "{gone}");
     let beyond = home.expect_failure(&["consume", "t", "--from", "9"], 1);

@@ -18,7 +18,7 @@ use quire_command::position::reject_time_as_offset;
 use super::at_end::CaughtUpNotice;
 use super::availability::report_outages;
 use super::ends::EndOffsets;
-use super::losses::EarlierLosses;
+use super::losses::{EarlierLosses, warn_of_deleted_start};
 use super::{
     ConsumeArgs, OutputFormat, RECORDS_PER_STOP_CHECK, ReadRange, RecordSelection, RecordWriter, StopReason,
     note_stop,
@@ -48,6 +48,9 @@ pub(super) async fn consume(
         let ends = topic.partitions.iter().map(|partition| (partition.partition, Position::End));
         let ends = client.admin().list_offsets(&args.topic, ends).await?;
         reject_time_as_offset(range.from, |from| ends.iter().any(|end| end.offset >= from))?;
+    }
+    if let Position::Timestamp(from) = range.from {
+        warn_of_deleted_start(client, group, &topic, from).await;
     }
     let ends = match args.no_follow {
         true => Some(EndOffsets::fetch(client, group, &topic, args.isolation()).await?),

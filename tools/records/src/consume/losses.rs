@@ -1,12 +1,16 @@
-//! Reports the losses that a group's coordinator has stored while this command was a member.
+//! Reports the records that a group misses: the losses that its coordinator has stored while this command was a member, and the
+//! deleted records since a start time.
 
+use std::collections::HashSet;
 use std::time::Duration;
 
-use quire_client::{Client, GroupLoss};
+use quire_client::{Client, GroupLoss, TopicDescription};
 use quire_command::advice;
 use quire_command::failure::Failure;
 use quire_command::group::explain::describe_loss;
-use quire_command::output;
+use quire_command::{output, time};
+use quire_protocol::transaction::IsolationLevel;
+use quire_protocol::{TimeRange, Timestamp};
 
 /// A coordinator that is down must not delay the command for long.
 const LOOKUP_TIME_MAX: Duration = Duration::from_secs(3);
@@ -49,5 +53,37 @@ impl<'a> EarlierLosses<'a> {
         let report = tokio::time::timeout(LOOKUP_TIME_MAX, admin.group_report(self.group)).await;
         let losses = report.ok().and_then(Result::ok).map(|report| report.losses).unwrap_or_default();
         losses.into_iter().filter(|loss| loss.topic == self.topic).collect()
+    }
+}
+
+/// Warns of the partitions where the group starts at the time `from`, although records since then were deleted.
+/// The member reports failures itself, so they end this check silently.
+pub(super) async fn warn_of_deleted_start(
+    client: &Client,
+    group: &str,
+    topic: &TopicDescription,
+    from: Timestamp,
+) {
+    let admin = client.admin();
+    let lookup = async {
+        let committed = admin.describe_group(group).await.map(|group| group.offsets).unwrap_or_default();
+        let committed: HashSet<_> = committed
+            .iter()
+            .filter(|offset| offset.topic == topic.name)
+            .map(|offset| offset.id.partition)
+            .collect();
+        let new = topic.partitions.iter().map(|it| it.partition).filter(|index| !committed.contains(index));
+        let times = TimeRange { from: Some(from), until: None };
+        admin.list_time_range(&topic.name, new, times, IsolationLevel::ReadUncommitted).await
+    };
+    let Ok(Ok(mut starts)) = tokio::time::timeout(LOOKUP_TIME_MAX, lookup).await else { return };
+
+    starts.retain(|start| start.has_deleted_records);
+    if !starts.is_empty() {
+        output::note(&format!(
+            "warning: records since {} were deleted from {}: the group starts with those that are left",
+            time::show(from),
+            output::counted(starts.len() as u64, "partition")
+        ));
     }
 }
