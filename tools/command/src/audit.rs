@@ -13,6 +13,7 @@ use crate::{printable, time};
 
 /// The results that a record can have.
 pub const RESULTS: [&str; 4] = ["ok", "refused", "failed", "unknown"];
+const DAY_MS: i64 = 24 * 60 * 60 * 1000;
 
 /// Selects records of the audit log.
 #[derive(Debug, Args)]
@@ -20,7 +21,7 @@ pub struct AuditFilter {
     /// Where to start: a time, an age (2h), an offset, or -100 for the last hundred records
     #[arg(long, value_name = "POSITION", default_value = "beginning", allow_hyphen_values = true)]
     pub from: PositionArg,
-    /// Where to stop, before the record there
+    /// Where to stop, before the record there; a date means its midnight in UTC
     #[arg(long, value_name = "POSITION", allow_hyphen_values = true)]
     pub until: Option<PositionArg>,
     /// Only what this user did or tried; may be repeated
@@ -29,7 +30,7 @@ pub struct AuditFilter {
     /// Only these actions, such as login or topic.delete; topic means all that begin with "topic."
     #[arg(long, value_name = "ACTION", value_delimiter = ',')]
     pub action: Vec<String>,
-    /// Only records about this topic, group, user or other resource; may be repeated
+    /// Only records about this topic, group, user or other resource, by its whole name; may be repeated
     #[arg(long, value_name = "NAME", allow_hyphen_values = true)]
     pub resource: Vec<String>,
     /// Only these results
@@ -62,6 +63,23 @@ impl AuditFilter {
                 Vec::from_iter(families.iter().copied()).join(", ")
             )),
         })
+    }
+
+    /// Explains the filters that can hide records which the user expects. The notes contain no user's text.
+    pub fn list_notes(&self, has_matches: bool) -> Vec<String> {
+        let mut notes = Vec::new();
+        if let Some(PositionArg(Position::Timestamp(until))) = self.until
+            && until.0 % DAY_MS == 0
+        {
+            notes.push(format!(
+                "the search ends at {}: a date means its midnight in UTC; to include that day, give the next date",
+                time::show(until)
+            ));
+        }
+        if !has_matches && (!self.user.is_empty() || !self.resource.is_empty()) {
+            notes.push("a user or a resource matches only by its whole name".to_owned());
+        }
+        notes
     }
 
     /// Returns the position before which all matching records lie.
@@ -196,5 +214,28 @@ pub fn quote_unless_plain(name: &str) -> String {
     match name.chars().all(is_plain) && !matches!(name, "" | "-") {
         true => name.to_owned(),
         false => format!("{name:?}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn notes_explain_a_date_and_a_name_without_matches() {
+        let notes = |until: &str, resource: &[&str], has_matches| {
+            let filter = AuditFilter {
+                from: PositionArg(Position::Beginning),
+                until: until.parse().ok(),
+                user: Vec::new(),
+                action: Vec::new(),
+                resource: resource.iter().map(|name| (*name).to_owned()).collect(),
+                result: Vec::new(),
+            };
+            filter.list_notes(has_matches).concat()
+        };
+        assert!(notes("2026-12-01", &[], true).starts_with("the search ends at 2026-12-01T00:00:00Z"));
+        assert!(notes("end", &["ord"], false).ends_with("by its whole name"));
+        assert_eq!([notes("2026-12-01T08:00", &["orders"], true), notes("end", &[], false)], ["", ""]);
     }
 }

@@ -1,5 +1,6 @@
 //! The addresses that pages use to link to each other.
 
+use axum::http::Uri;
 use serde::Serialize;
 
 /// Appends `query`, a flat struct or a list of pairs, to `path`. Leaves out empty values.
@@ -16,6 +17,15 @@ pub fn topic(name: &str) -> String {
     format!("/topics/{name}")
 }
 
+/// Returns the topic that an address names in its path, or else in its parameter `topic`.
+pub fn topic_of(uri: &Uri) -> Option<String> {
+    if let Some(rest) = uri.path().strip_prefix("/topics/") {
+        return rest.split('/').next().map(str::to_owned);
+    }
+    let pairs: Vec<(String, String)> = serde_urlencoded::from_str(uri.query()?).ok()?;
+    pairs.into_iter().find(|(field, _)| field == "topic").map(|(_, topic)| topic.trim().to_owned())
+}
+
 /// One record.
 pub fn record(topic: &str, partition: u32, offset: u64) -> String {
     format!("/topics/{topic}/records/{partition}/{offset}")
@@ -29,4 +39,24 @@ pub fn dead_letters(topic: &str) -> String {
 /// A group. Its name is a parameter, because it may be any text, such as `..`.
 pub fn group(name: &str) -> String {
     with_query("/group", &[("name", name)])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_address_of_a_topic_names_it() {
+        let named = |address: &str| topic_of(&address.parse().expect("an address"));
+        for address in [
+            &topic("t"),
+            &record("t", 0, 1),
+            &dead_letters("t"),
+            "/topics/t/settings?edit=sync",
+            "/replay?from=1h&topic=t+",
+        ] {
+            assert_eq!(named(address).as_deref(), Some("t"), "{address}");
+        }
+        assert_eq!([named("/topics"), named(&group("t"))], [None, None]);
+    }
 }

@@ -18,13 +18,15 @@ impl<T: DeserializeOwned, S: Sync> FromRequestParts<S> for Params<T> {
     }
 }
 
-/// The fields that name a topic. No such name has white space, but a pasted one often ends with some.
-const NAME_FIELDS: [&str; 3] = ["topic", "into", "name"];
+/// The fields whose values never start or end with white space, although pasted text often does.
+/// The field `name` is missing, because `a` and `a ` are two groups. Keys and values of records are exact too.
+const TRIMMED_FIELDS: [&str; 8] =
+    ["topic", "into", "principal", "from", "until", "before", "length", "retention"];
 
 /// Parses `name=value&…` without its empty values.
 pub fn parse<T: DeserializeOwned>(encoded: &str) -> Result<T, Failure> {
     let has_value = |pair: &&str| pair.split_once('=').is_some_and(|(_, value)| !value.is_empty());
-    let trimmed: Vec<_> = encoded.split('&').map(trim_name).collect();
+    let trimmed: Vec<_> = encoded.split('&').map(trim_value).collect();
     let pairs: Vec<_> = trimmed.iter().map(String::as_str).filter(has_value).collect();
     serde_urlencoded::from_str(&pairs.join("&")).map_err(|error| {
         let message = error.to_string();
@@ -39,9 +41,9 @@ pub fn parse<T: DeserializeOwned>(encoded: &str) -> Result<T, Failure> {
     })
 }
 
-fn trim_name(pair: &str) -> String {
+fn trim_value(pair: &str) -> String {
     match serde_urlencoded::from_str::<Vec<(String, String)>>(pair).as_deref() {
-        Ok([(field, value)]) if NAME_FIELDS.contains(&field.as_str()) && value.trim() != value => {
+        Ok([(field, value)]) if TRIMMED_FIELDS.contains(&field.as_str()) && value.trim() != value => {
             serde_urlencoded::to_string([(field, value.trim())]).expect("a pair of texts")
         }
         _ => pair.to_owned(),
@@ -62,11 +64,25 @@ mod tests {
     fn empty_values_are_absent_and_errors_name_the_field() {
         let parsed = |encoded| parse::<Form>(encoded).map_err(|failure| failure.to_string());
         assert_eq!(parsed("name=a=&partition="), Ok(Form { name: "a=".into(), partition: None }));
-        assert_eq!(parsed("name=+orders%09%C2%A0"), Ok(Form { name: "orders".into(), partition: None }));
         assert_eq!(parsed("name=&partition=1"), Err("error: the field \"name\" is empty".into()));
         assert_eq!(
             parsed("name=a&partition=x"),
             Err("error: partition=x: invalid digit found in string".into())
         );
+    }
+
+    #[test]
+    fn pasted_white_space_is_removed_unless_it_can_be_part_of_the_value() {
+        let parsed = |field: &str, value: &str| {
+            let pairs = parse::<Vec<(String, String)>>(&format!("{field}={value}")).expect("a form");
+            pairs.into_iter().next().map(|(_, value)| value)
+        };
+        for field in ["topic", "into", "principal", "from", "until", "before", "length", "retention"] {
+            assert_eq!(parsed(field, "+a%09%C2%A0").as_deref(), Some("a"), "{field}");
+            assert_eq!(parsed(field, "+"), None, "{field}");
+        }
+        for field in ["name", "key", "value"] {
+            assert_eq!(parsed(field, "a+").as_deref(), Some("a "), "{field}");
+        }
     }
 }

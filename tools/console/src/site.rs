@@ -41,7 +41,8 @@ async fn render_page(State(context): State<Arc<Context>>, request: Request, next
     let is_fragment = is_for_fragment(&request);
     let mut response = match request.method().is_safe() {
         true => {
-            deadline::within(PAGE_TIMEOUT, next.run(request)).await.map_err(PageError::from).into_response()
+            let response = run_or_offer_undeletion(&context, request, next);
+            deadline::within(PAGE_TIMEOUT, response).await.map_err(PageError::from).into_response()
         }
         false => next.run(request).await,
     };
@@ -53,4 +54,18 @@ async fn render_page(State(context): State<Arc<Context>>, request: Request, next
             (None, None) => return response,
         };
     (response.status(), Html(html.into_string())).into_response()
+}
+
+/// Replaces "Not found" with the offer to undelete, at every address of a deleted topic.
+async fn run_or_offer_undeletion(context: &Context, request: Request, next: Next) -> Response {
+    let uri = request.uri().clone();
+    let is_fragment = is_for_fragment(&request);
+    let response = next.run(request).await;
+    if response.status() != StatusCode::NOT_FOUND || is_fragment {
+        return response;
+    }
+    match pages::offer_undeletion(context, &uri).await {
+        Some(page) => (StatusCode::NOT_FOUND, page).into_response(),
+        None => response,
+    }
 }

@@ -93,6 +93,9 @@ async fn print_records(client: &Client, args: &AuditArgs) -> Result<Exit, Failur
     };
     out.flush()?;
     output::note(&counted(printed, "record"));
+    for note in args.filter.list_notes(printed > 0) {
+        output::note(&note);
+    }
     if foreign > 0 {
         let what = counted(foreign, "record");
         output::note(&format!(

@@ -5,6 +5,7 @@ use quire_client::Client;
 use quire_command::failure::Failure;
 use quire_command::flags::JsonArg;
 use quire_command::output::{self, Align, Palette, Table};
+use quire_command::topic::settings::warn_of_missing_units;
 
 use crate::topic::parse_key_value;
 
@@ -29,6 +30,7 @@ pub struct DefaultsArgs {
 }
 
 pub(super) async fn run(client: &Client, args: &DefaultsArgs) -> Result<(), Failure> {
+    warn_of_missing_units(&args.set);
     let defaults = client.admin().change_topic_defaults(args.set.clone(), args.unset.clone()).await?;
     if args.output.json {
         return output::print_json(

@@ -53,6 +53,9 @@ pub(super) async fn run(client: &Client, args: &RebalanceArgs) -> Result<(), Fai
         output::print(&format_plan(&plan, Palette::stdout()))?;
         output::print(&format_loads(&loads, Palette::stdout()))?;
     }
+    for warning in rebalance::list_warnings(client, &plan, &without).await? {
+        output::note(&format!("{} {warning}", Palette::stderr().warning("warning:")));
+    }
     if args.execute {
         return run_moves(client, &plan, &without, args).await;
     }

@@ -227,7 +227,7 @@ async fn explain_group(client: &Client, args: &ExplainArgs) -> Result<(), Failur
         false => earlier.clone(),
     };
     let mut findings = explain::explain(&earlier, &now);
-    findings.extend(stuck::find_records(client, &now).await);
+    findings.extend(stuck::StuckRecords::default().find(client, &now).await);
     if args.output.json {
         return output::print_json(&explanation_json(&now, &findings));
     }

@@ -8,6 +8,7 @@ use quire_command::advice;
 use quire_command::group::explain::{
     Snapshot, explain, is_beyond_end, member_name, share_problem, share_settings, short_member_id,
 };
+use quire_command::group::outstanding::OutstandingLetters;
 use quire_command::group::running::describe_pause;
 use quire_command::group::{offset_problem, state_name, total_lag};
 use quire_command::output::{self, Align, Palette, Table, counted, thousands};
@@ -120,7 +121,14 @@ pub(super) fn format_group(snapshot: &Snapshot, compacted: &BTreeSet<String>, pa
     for topic in snapshot.left.iter().map(|progress| &progress.topic).collect_set() {
         text.push_str(&format!(" the lag omits {topic}, to which no member subscribes\n"));
     }
-    if let Some(first) = explain(snapshot, snapshot).first() {
+    let findings = explain(snapshot, snapshot);
+    // The lag omits rejected records, so their count appears also if another finding is worse.
+    for letters in snapshot.outstanding_letters.iter().map(OutstandingLetters::finding) {
+        if findings.first() != Some(&letters) {
+            text.push_str(&format!(" {}\n", letters.what));
+        }
+    }
+    if let Some(first) = findings.first() {
         let command = advice!("group explain {}", snapshot.group.summary.name);
         text.push_str(&format!(" {} → {command}\n", first.what));
     }
@@ -382,5 +390,19 @@ mod tests {
         full.member_details.insert(member.id, details);
         full.share.get_or_insert_default().partitions.insert(sample::id(3), in_flight);
         assert_json("group-describe", [to_json(&full), to_json(&snapshot(Vec::new(), Vec::new()))]);
+    }
+
+    #[test]
+    fn dead_letters_are_counted_once_whatever_else_is_wrong() {
+        for committed in [0, 9] {
+            let mut group = snapshot(Vec::new(), vec![sample::progress(0, 9, committed, 60, None)]);
+            group.outstanding_letters.push(OutstandingLetters {
+                topic: "dlq".into(),
+                group: None,
+                count: Ok(3),
+            });
+            let text = format_group(&group, &BTreeSet::new(), Palette::PLAIN);
+            assert_eq!(text.matches("dlq has 3 outstanding dead letters").count(), 1, "{text}");
+        }
     }
 }

@@ -8,7 +8,9 @@ use quire_command::output::{self, Palette};
 use quire_command::topic::growth;
 use quire_command::topic::record_loss::{self, NewSettings};
 use quire_command::topic::replicas::ReplicaPlan;
-use quire_command::topic::settings::{check_value, format_value, key_index_warning, setting_of};
+use quire_command::topic::settings::{
+    check_value, format_value, key_index_warning, setting_of, warn_of_missing_units,
+};
 use quire_command::{archive, connect};
 use quire_protocol::topic_config::archive as archive_config;
 
@@ -57,6 +59,7 @@ pub(super) async fn run(client: &Client, args: &AlterArgs) -> Result<(), Failure
     let has_settings = args.partitions.is_some() || !args.config.is_empty() || !args.unset.is_empty();
     let about = |error| connect::topic_failure(&args.topic, error);
     if has_settings {
+        warn_of_missing_units(&args.config);
         confirm(client, args).await?;
         let admin = client.admin();
         retry_if_outcome_unknown(|| admin.alter_topic(alteration.clone())).await.map_err(about)?;

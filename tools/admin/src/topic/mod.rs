@@ -27,7 +27,7 @@ use quire_command::topic::partitions::{
 };
 use quire_command::topic::settings::{
     CLEANUP_POLICY_KEY, format_value, is_compacted, is_inherited, is_protected, setting_note, setting_of,
-    special_value,
+    special_value, warn_of_missing_units,
 };
 use quire_protocol::topic_config::archive as archive_config;
 use quire_protocol::topic_config::kafka::REQUESTED;
@@ -170,6 +170,7 @@ async fn execute(choice: &ClusterChoice, command: &TopicCommand) -> Result<Exit,
 }
 
 async fn create(client: &Client, args: &CreateArgs) -> Result<(), Failure> {
+    warn_of_missing_units(&args.config);
     for name in &args.topics {
         create_one(client, args, name).await?;
     }

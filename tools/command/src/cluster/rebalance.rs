@@ -9,6 +9,7 @@ use quire_client::{
 };
 use quire_protocol::command;
 
+use crate::advice;
 use crate::failure::Failure;
 use crate::output::{self, counted, thousands};
 use crate::topic::partitions::is_moving;
@@ -227,6 +228,44 @@ pub fn summarize_plan(plan: &[PartitionMove]) -> String {
     format!("{}, {} copied", counted(plan.len() as u64, "move"), thousands(copies))
 }
 
+/// Names each drained or stopped broker that the plan takes preferred leaderships from, unless the user empties that broker.
+///
+/// # Errors
+/// If the cluster does not report the state of its brokers.
+pub async fn list_warnings(
+    client: &Client,
+    plan: &[PartitionMove],
+    without: &[BrokerId],
+) -> Result<Vec<String>, Failure> {
+    if plan.iter().all(|planned| planned.from.first() == planned.to.first()) {
+        return Ok(Vec::new());
+    }
+    let status = client.admin().cluster_status().await?;
+    let staying = status.brokers.iter().filter(|it| !without.contains(&it.broker.id));
+    Ok(staying.filter_map(|it| describe_lost_leaderships(plan, it.broker.id, it.state)).collect())
+}
+
+fn describe_lost_leaderships(plan: &[PartitionMove], broker: BrokerId, state: BrokerState) -> Option<String> {
+    let (cause, remedy) = match state {
+        BrokerState::Unfenced => return None,
+        BrokerState::Draining => {
+            ("drained", format!("undo the drain: {}", advice!("cluster drain {} --undo", broker)))
+        }
+        BrokerState::Fenced => ("down", "start the broker".to_owned()),
+    };
+    let is_lost = |planned: &&PartitionMove| {
+        planned.from.first() == Some(&broker) && planned.to.first() != Some(&broker)
+    };
+    let lost = plan.iter().filter(is_lost).count() as u64;
+    (lost > 0).then(|| {
+        format!(
+            "broker {broker} is {cause}, so the plan takes {} from it, which only another rebalance returns; \
+             to avoid that, first {remedy}",
+            counted(lost, "preferred leadership")
+        )
+    })
+}
+
 /// Returns how long to delay the next move so that the average rate stays within the limit.
 fn throttle_delay(bytes: u64, bytes_a_second: u64, taken: Duration) -> Duration {
     let needed = Duration::from_secs_f64(bytes as f64 / bytes_a_second.max(1) as f64);
@@ -243,5 +282,27 @@ mod tests {
         assert_eq!(throttle_delay(1000, 100, seconds(4)), seconds(6));
         assert_eq!(throttle_delay(1000, 100, seconds(10)), Duration::ZERO);
         assert_eq!(throttle_delay(0, 100, Duration::ZERO), Duration::ZERO);
+    }
+
+    #[test]
+    fn a_plan_says_which_leaderships_an_absent_broker_loses() {
+        let planned = |from: [u32; 2], to: [u32; 2]| PartitionMove {
+            topic: "flights".into(),
+            partition: quire_client::PartitionIndex(0),
+            from: from.map(BrokerId).into(),
+            to: to.map(BrokerId).into(),
+        };
+        let plan = [planned([2, 1], [1, 2]), planned([2, 3], [3, 2]), planned([2, 1], [2, 3])];
+        let warning =
+            |broker, state| describe_lost_leaderships(&plan, BrokerId(broker), state).unwrap_or_default();
+
+        let drained = warning(2, BrokerState::Draining);
+        assert!(
+            drained.starts_with("broker 2 is drained, so the plan takes 2 preferred leaderships"),
+            "{drained}"
+        );
+        assert!(drained.contains("cluster drain 2 --undo"), "{drained}");
+        assert!(warning(2, BrokerState::Fenced).ends_with("first start the broker"));
+        assert_eq!([warning(2, BrokerState::Unfenced), warning(1, BrokerState::Fenced)], ["", ""]);
     }
 }

@@ -1,8 +1,11 @@
 //! Shows the records at which a group has stopped, and how to skip them.
 
+use std::collections::HashMap;
 use std::time::Duration;
 
-use quire_client::{Client, ConsumedRecord, GroupMember, GroupProgress, GroupState, Offset, Position};
+use quire_client::{
+    Client, ConsumedRecord, GroupMember, GroupProgress, GroupState, Offset, Position, TopicPartition,
+};
 use quire_protocol::{command, sent_letters};
 
 use super::explain::{
@@ -17,8 +20,38 @@ const PREVIEW_CHARS_MAX: usize = 80;
 /// A consumer that crashes on a record is no member between its restarts.
 const RESTART_TIME_MAX: Duration = Duration::from_secs(5 * 60);
 
-/// Returns findings for the stalled partitions with the oldest records. It leaves out those that the user may not read.
-pub async fn find_records(client: &Client, now: &Snapshot) -> Vec<Finding> {
+/// The records that were read for the previous snapshot. A page that explains a group every few seconds reads each record once.
+#[derive(Debug, Default)]
+pub struct StuckRecords(HashMap<Place, Option<(Option<ConsumedRecord>, ConsumedRecord)>>);
+
+/// A partition, its committed offset and its log start offset.
+type Place = (TopicPartition, Option<Offset>, Option<Offset>);
+
+impl StuckRecords {
+    /// Returns findings for the stalled partitions with the oldest records. It leaves out those that the user may not read.
+    pub async fn find(&mut self, client: &Client, now: &Snapshot) -> Vec<Finding> {
+        let mut earlier = std::mem::take(&mut self.0);
+        let mut findings = Vec::new();
+        for progress in stalled_partitions(now) {
+            let place =
+                (progress.id, progress.committed, progress.log.as_ref().ok().map(|log| log.log_start));
+            let records = match earlier.remove(&place) {
+                Some(records) => records,
+                None => match tokio::time::timeout(READ_TIME_MAX, read_around(client, progress)).await {
+                    Ok(records) => records,
+                    Err(_) => continue,
+                },
+            };
+            if let Some((last, next)) = &records {
+                findings.extend(describe_records(now, progress, last.as_ref(), next));
+            }
+            self.0.insert(place, records);
+        }
+        findings
+    }
+}
+
+fn stalled_partitions(now: &Snapshot) -> Vec<&GroupProgress> {
     if now.share.is_some() || now.pause.is_some() || now.pending_change.is_some() || now.is_mirrored {
         return Vec::new();
     }
@@ -27,15 +60,8 @@ pub async fn find_records(client: &Client, now: &Snapshot) -> Vec<Finding> {
     }
     let mut stalled = Vec::from_iter(now.progress.iter().filter(|it| may_be_stuck_on_record(now, it)));
     stalled.sort_by_key(|progress| std::cmp::Reverse(progress.log.as_ref().ok().and_then(|log| log.behind)));
-    let mut findings = Vec::new();
-    for progress in stalled.into_iter().take(PARTITIONS_MAX) {
-        if let Ok(Some((last, next))) =
-            tokio::time::timeout(READ_TIME_MAX, read_around(client, progress)).await
-        {
-            findings.extend(describe_records(now, progress, last.as_ref(), &next));
-        }
-    }
-    findings
+    stalled.truncate(PARTITIONS_MAX);
+    stalled
 }
 
 /// Whether a record can be the cause of a partition's stall. A dead member stalls good records too, so its death alone is no evidence.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quire_client::TopicDescription;
 use quire_protocol::CollectBTree;
-use quire_protocol::quantity::Unit;
+use quire_protocol::quantity::{self, Unit};
 use quire_protocol::topic_config::kafka::REQUESTED;
 use quire_protocol::topic_config::{
     self, DELETION_PROTECTION, Effect, KEY_INDEX, TIMESTAMP_LIMITS, TopicConfig, TopicConfigError, archive,
@@ -18,6 +18,9 @@ use crate::{output, time};
 pub const CLEANUP_POLICY_KEY: &str = "cleanup.policy";
 /// The setting for the smallest number of in-sync replicas that commits records.
 pub const MIN_IN_SYNC: &str = "min.insync.replicas";
+/// A lower number without a unit was probably meant in days, hours or seconds: a week has 604,800 seconds.
+const PLAUSIBLE_MS_MIN: u64 = 60 * 60 * 1000;
+const PLAUSIBLE_BYTES_MIN: u64 = 1_000_000;
 
 /// Returns the effective value of a setting, or `-` if the broker does not have it.
 pub fn setting_of<'a>(topic: &'a TopicDescription, key: &str) -> &'a str {
@@ -75,6 +78,31 @@ pub fn key_index_warning(topic: &TopicDescription, key: &str, value: &str) -> Op
     (key == KEY_INDEX && value == "true" && topic.partitions.len() > 1).then_some(
         "a condition covers one partition: it is refused for a key that has moved since partitions were added",
     )
+}
+
+/// Returns the warning for a limit on records that is so low that the user has probably left out its unit. `value` is as typed.
+pub fn missing_unit_warning(key: &str, value: &str) -> Option<String> {
+    if !matches!(topic_config::find(key)?.effect, Effect::RetentionLimit | Effect::CompactionDelay) {
+        return None;
+    }
+    // 0 is the same in every unit.
+    let number = quantity::whole(value).filter(|number| *number > 0)?;
+    let (unit, example) = match Unit::of(key)? {
+        Unit::Milliseconds if number < PLAUSIBLE_MS_MIN => ("milliseconds", "30d"),
+        Unit::Bytes if number < PLAUSIBLE_BYTES_MIN => ("bytes", "30GB"),
+        _ => return None,
+    };
+    Some(format!(
+        "{key}={number} has no unit, so it counts {unit}, and the brokers may delete records soon after their append; \
+         for another unit, write a value such as {example}"
+    ))
+}
+
+/// Prints [`missing_unit_warning`] for each of the settings.
+pub fn warn_of_missing_units(settings: &[(String, String)]) {
+    for warning in settings.iter().filter_map(|(key, value)| missing_unit_warning(key, value)) {
+        output::note(&format!("{} {warning}", output::Palette::stderr().warning("warning:")));
+    }
 }
 
 /// Returns a setting's description from the manual. Settings without effect have none.
@@ -265,5 +293,22 @@ mod tests {
     #[test]
     fn the_largest_number_is_no_limit() {
         assert_eq!(format_value("max.compaction.lag.ms", &i64::MAX.to_string()).as_deref(), Some("no limit"));
+    }
+
+    #[test]
+    fn a_low_limit_without_a_unit_gets_a_warning() {
+        for (key, value, expected) in [
+            ("retention.ms", "30", true),
+            ("retention.ms", "604800", true),
+            ("retention.bytes", "10", true),
+            ("delete.retention.ms", "7", true),
+            ("retention.ms", "30ms", false),
+            ("retention.ms", "3600000", false),
+            ("retention.ms", "-1", false),
+            ("min.compaction.lag.ms", "0", false),
+            ("segment.ms", "1000", false),
+        ] {
+            assert_eq!(missing_unit_warning(key, value).is_some(), expected, "{key}={value}");
+        }
     }
 }

@@ -13,6 +13,8 @@ mod replay;
 mod topics;
 mod transactions;
 
+pub use topics::offer_undeletion;
+
 use crate::context::Routes;
 
 pub fn routes() -> Routes {

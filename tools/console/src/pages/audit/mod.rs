@@ -60,8 +60,7 @@ pub fn routes() -> Routes {
 
 async fn page(State(context): State<Arc<Context>>, Params(mut query): Params<Query>) -> (StatusCode, Page) {
     // A field with only white space looks empty.
-    for field in [&mut query.user, &mut query.action, &mut query.resource, &mut query.from, &mut query.until]
-    {
+    for field in [&mut query.user, &mut query.action, &mut query.resource] {
         field.take_if(|text| text.trim().is_empty());
     }
     let (status, content) = match render(&context, &query).await {
@@ -89,10 +88,11 @@ async fn render(context: &Context, query: &Query) -> Result<Html, Failure> {
         .optional("--action", Some(filter.action.join(",")).filter(|actions| !actions.is_empty()))
         .optional("--resource", query.resource.as_ref())
         .optional("--result", query.result.as_ref())
-        .optional("--from", query.from.as_deref().map(str::trim))
-        .optional("--until", query.until.as_deref().map(str::trim));
+        .optional("--from", query.from.as_ref())
+        .optional("--until", query.until.as_ref());
     Ok(html! {
         (render_form(query))
+        @for note in filter.list_notes(!found.records.is_empty()) { p.notice { (note) } }
         (render_results(&found, query))
         .record-command { p.label { "On the command line, oldest first" } (command) }
     })
@@ -101,7 +101,7 @@ async fn render(context: &Context, query: &Query) -> Result<Html, Failure> {
 impl Query {
     fn parse(&self) -> Result<AuditFilter, Failure> {
         let position = |label: &str, text: &Option<String>| {
-            let parsed = text.as_deref().map(|text| text.trim().parse::<PositionArg>()).transpose();
+            let parsed = text.as_deref().map(str::parse::<PositionArg>).transpose();
             parsed.map_err(|error| Failure::usage(error.to_string()).context(label))
         };
         let from = position("From", &self.from)?.unwrap_or(PositionArg(Position::Beginning));
@@ -147,7 +147,7 @@ fn render_form(query: &Query) -> Html {
         form.toolbar role="search" action=(PATH) autocomplete="off" spellcheck="false" {
             (input("User", "user", &query.user, "the whole name"))
             (input("Action", "action", &query.action, "login, acl, topic.delete"))
-            (input("Resource", "resource", &query.resource, "a topic, group or user"))
+            (input("Resource", "resource", &query.resource, "the whole name"))
             (view::field("Result", results))
             (input("From", "from", &query.from, "2h, 2026-12-01T08:00"))
             (input("Until", "until", &query.until, "end"))

@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use maud::html;
 use quire_client::Finding;
-use quire_command::choice::ClusterChoice;
 use quire_command::cluster::brokers::stored_events;
 use quire_command::failure::Failure;
+use quire_protocol::advice::Command;
+use quire_protocol::command;
 use serde::{Deserialize, Serialize};
 
 use crate::change::{Change, Confirmation, Outcome, Preview};
@@ -40,17 +41,17 @@ pub fn page_of(finding: &Finding) -> Option<(&'static str, &'static str)> {
 }
 
 /// Returns the command that dismisses an event, or that a condition advises.
-pub fn command_of(choice: &ClusterChoice, finding: &Finding) -> CommandLine {
+pub fn command_of(finding: &Finding) -> Command {
     match (finding.event_number, &finding.command) {
-        (Some(number), _) => DismissEvent { number }.command(choice),
-        (None, Some(command)) => CommandLine::of(choice, command.clone()),
-        (None, None) => CommandLine::new(choice, "cluster status"),
+        (Some(number), _) => DismissEvent { number }.command(),
+        (None, Some(command)) => command.clone(),
+        (None, None) => command!("cluster status"),
     }
 }
 
 impl DismissEvent {
-    fn command(&self, choice: &ClusterChoice) -> CommandLine {
-        CommandLine::new(choice, "cluster dismiss").argument(self.number)
+    fn command(&self) -> Command {
+        command!("cluster dismiss {}", self.number)
     }
 }
 
@@ -72,7 +73,7 @@ impl Change for DismissEvent {
         Ok(Preview {
             title: format!("Dismiss event {}?", self.number),
             effect,
-            command: Some(self.command(&context.options.choice)),
+            command: Some(CommandLine::of(&context.options.choice, self.command())),
             confirmation: event.map_or(Confirmation::NothingToDo, |_| Confirmation::Normal("Dismiss")),
         })
     }

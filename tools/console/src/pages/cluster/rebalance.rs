@@ -5,7 +5,9 @@ use std::sync::Arc;
 
 use maud::{Html, html};
 use quire_client::{BrokerId, Client, PartitionMove, RebalancePlan};
-use quire_command::cluster::rebalance::{AT_ONCE_DEFAULT, Execution, describe_target, summarize_plan};
+use quire_command::cluster::rebalance::{
+    AT_ONCE_DEFAULT, Execution, describe_target, list_warnings, summarize_plan,
+};
 use quire_command::failure::Failure;
 use quire_command::output::{bytes, counted, list, thousands};
 use serde::{Deserialize, Serialize};
@@ -54,7 +56,9 @@ impl Change for Rebalance {
         };
         let command = CommandLine::new(&context.options.choice, "cluster rebalance");
         let command = without.iter().fold(command, |command, id| command.option("--without", id));
+        let warnings = list_warnings(&context.client, &plan.moves, &without).await?;
         let effect = html! {
+            @for warning in &warnings { p.notice.warning { (view::text(warning)) } }
             @if !plan.moves.is_empty() { (render_plan(&plan)) }
             @else if unbalanced > 0 {
                 p { "No replica moves. The preferred leaders take over " (counted(unbalanced.into(), "partition")) "." }
@@ -147,7 +151,7 @@ fn parse_brokers(text: &str) -> Result<Vec<BrokerId>, Failure> {
             |_| Failure::usage(format!("\"{word}\" is not the id of a broker")).hint("for example: 2, 3");
         word.parse().map(BrokerId).map_err(failure)
     };
-    text.split([',', ' ']).filter(|word| !word.is_empty()).map(parse).collect()
+    text.split(|c: char| c == ',' || c.is_whitespace()).filter(|word| !word.is_empty()).map(parse).collect()
 }
 
 #[cfg(test)]
@@ -157,7 +161,7 @@ mod tests {
     #[test]
     fn brokers_are_numbers_between_commas_or_spaces() {
         assert_eq!(parse_brokers(""), Ok(Vec::new()));
-        assert_eq!(parse_brokers(" 2, 3 4"), Ok([2, 3, 4].map(BrokerId).to_vec()));
+        assert_eq!(parse_brokers(" 2,\t3 4\u{a0}"), Ok([2, 3, 4].map(BrokerId).to_vec()));
         assert!(parse_brokers("2, -3").is_err_and(|failure| failure.to_string().contains("\"-3\" is not")));
     }
 }

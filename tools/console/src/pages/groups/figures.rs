@@ -3,6 +3,7 @@
 use maud::{Html, html};
 use quire_client::GroupState;
 use quire_command::group::explain::{Snapshot, share_settings};
+use quire_command::group::outstanding::OutstandingLetters;
 use quire_command::group::running::describe_pause;
 use quire_command::group::{TotalLag, state_name};
 use quire_command::output::{counted, thousands};
@@ -40,8 +41,8 @@ pub fn render_facts(snapshot: &Snapshot) -> Html {
     }
 }
 
-/// `lag` is the total, or the reason why it is unknown.
-pub fn render_lag(lag: &Result<TotalLag, String>, outlook: Outlook) -> Html {
+/// `lag` is the total, or the reason why it is unknown. The lag omits rejected records, so their dead letters stand beside it.
+pub fn render_lag(lag: &Result<TotalLag, String>, outlook: Outlook, letters: &[OutstandingLetters]) -> Html {
     let records = lag.as_ref().ok().map(|lag| format!("{}{}", lag.bound, counted(lag.records, "record")));
     let behind = lag.as_ref().ok().and_then(|lag| match lag.behind {
         // The outlook is unknown if partitions are missing.
@@ -64,9 +65,11 @@ pub fn render_lag(lag: &Result<TotalLag, String>, outlook: Outlook) -> Html {
         }
     };
     let optional = |value: Option<String>| html! { @if let Some(value) = value { (value) } @else { span.muted { (NO_VALUE) } } };
+    let outstanding: Option<u64> = letters.iter().map(|letters| letters.count.as_ref().ok()).sum();
     html! {
         dl.stats {
             (view::stat("Lag", figure(records)))
+            @if !letters.is_empty() { (view::stat("Outstanding dead letters", figure(outstanding.map(thousands)))) }
             (view::stat("Time behind", figure(behind)))
             (view::stat("Trend", direction))
             (view::stat("Change of the lag", optional(change)))
@@ -79,4 +82,24 @@ pub fn render_lag(lag: &Result<TotalLag, String>, outlook: Outlook) -> Html {
 fn format_rate(sign: char, rate: f64) -> String {
     let number = if rate < 10.0 { format!("{rate:.2}") } else { thousands(rate.round() as u64) };
     format!("{sign}{number} records/s")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn dead_letters_are_counted_beside_the_lag() {
+        let shown = |counts: &[Result<u64, String>]| {
+            let letters = counts.iter().map(|count| OutstandingLetters {
+                topic: "dlq".into(),
+                group: None,
+                count: count.clone(),
+            });
+            render_lag(&Err(String::new()), Outlook::Unknown, &Vec::from_iter(letters)).into_string()
+        };
+        assert!(shown(&[Ok(1000), Ok(234)]).contains("1,234"));
+        assert!(!shown(&[Ok(1234), Err("refused".into())]).contains("1,234"));
+        assert!(!shown(&[]).contains("dead letters"));
+    }
 }

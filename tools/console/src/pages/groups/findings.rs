@@ -9,8 +9,8 @@ use super::watch::Status;
 use crate::address;
 use crate::view::{self, Tone};
 
-/// A stopped broker causes a finding for each of its partitions.
-const FINDINGS_MAX: usize = 10;
+/// A stopped broker causes a finding for each of its partitions. Four stalled members and their records need 12.
+const FINDINGS_MAX: usize = 16;
 
 pub fn render_list(status: &Status) -> Html {
     let (findings, is_measuring) = (&status.findings, status.is_measuring);

@@ -7,6 +7,7 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::Response;
 use maud::{Html, html};
+use quire_client::GroupDescription;
 use quire_client::acl::{Operation, ResourceType};
 use quire_command::failure::Failure;
 use serde::{Deserialize, Serialize};
@@ -18,6 +19,7 @@ use super::dismiss::DismissLosses;
 use super::pause::PauseGroup;
 use super::watch::{Status, Watch};
 use super::{figures, findings, members, partitions, reset};
+use crate::change::Change;
 use crate::context::Context;
 use crate::live::{self, Update};
 use crate::pages::permissions::may_change;
@@ -110,6 +112,14 @@ pub async fn page(
     Ok(Page::new(Section::Groups, &query.name, body).with_stream(address::with_query(STREAM_PATH, &query)))
 }
 
+/// The message of a reset has such a button too, but the next change replaces that message.
+fn render_undo_button(context: &Context, group: &GroupDescription) -> Html {
+    let live = if group.members.is_empty() { "" } else { "true" };
+    let fields = [("name", group.summary.name.as_str()), ("to", "undo"), ("live", live)];
+    let address = address::with_query(reset::ResetGroup::PATH, &fields);
+    html! { @if context.allows_changes() { button type="button" hx-post=(address) hx-target="#dialog-body" { "Undo last reset" } } }
+}
+
 /// Whether the failure replaces the page. After any other failure, the stream tries again.
 fn is_final(failure: &Failure) -> bool {
     matches!(PageError::from(failure.clone()).status(), StatusCode::FORBIDDEN | StatusCode::NOT_FOUND)
@@ -144,11 +154,16 @@ impl Regions {
                     html! {
                         @if !status.snapshot.outstanding_letters.is_empty() { (change::button(context, &retry, "Retry dead letters")) " " }
                         @if !status.snapshot.losses.is_empty() { (change::button(context, &dismiss, "Dismiss losses")) " " }
+                        @if status.has_reset_to_undo { (render_undo_button(context, &status.snapshot.group)) " " }
                         (change::button(context, &pause, if resume { "Resume" } else { "Pause" }))
                     }
                 },
                 facts: figures::render_facts(&status.snapshot),
-                figures: figures::render_lag(&status.lag, status.outlook),
+                figures: figures::render_lag(
+                    &status.lag,
+                    status.outlook,
+                    &status.snapshot.outstanding_letters,
+                ),
                 findings: findings::render_list(status),
                 members: members::render_table(&status.snapshot, query),
                 partitions: partitions::render_table(&status.snapshot, query),

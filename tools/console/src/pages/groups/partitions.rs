@@ -28,7 +28,9 @@ const COLUMNS: [(&str, &str); 8] = [
 ];
 
 const SHARE_LAG_NOTE: &str = "The start offset is that of the oldest unfinished record. Lag counts the unfinished offsets from there on, \
-    so it can include transaction markers, aborted records and compacted records.";
+    so it can include transaction markers, aborted records and compacted records. \
+    “In flight” counts only records after the start offset. A rejected record counts as finished once it has its dead letter, \
+    or at once if the group has no dead-letter topic.";
 
 pub fn render_table(snapshot: &Snapshot, query: &Query) -> Html {
     let mut sorted: Vec<_> = snapshot.all_partitions().collect();
@@ -113,6 +115,7 @@ fn render_in_flight(in_flight: &ShareProgress) -> Html {
         @if let Some(acquired) = in_flight.acquired { (thousands(acquired)) " acquired, " }
         @if in_flight.rejected > 0 { (thousands(in_flight.rejected)) " rejected, " }
         (thousands(in_flight.finished)) " finished"
+        @if in_flight.given_up > 0 { .muted { (thousands(in_flight.given_up)) " given up since the start or the last reset" } }
         @if let Some(problem) = share_problem(in_flight) { " " (view::badge(Tone::Warning, problem)) }
         @if let Some(held) = &in_flight.oldest {
             .muted {
@@ -141,5 +144,12 @@ mod tests {
     fn a_committed_offset_links_only_to_a_record_that_exists() {
         let link = |committed| next_record(&sample::progress(2, 10, committed, 0, None));
         assert_eq!((link(9).as_deref(), link(10)), (Some("/topics/flights/records/2/9"), None));
+    }
+
+    #[test]
+    fn a_share_partition_counts_the_records_that_were_given_up() {
+        let mut in_flight = ShareProgress::default();
+        in_flight.given_up = 3;
+        assert!(render_in_flight(&in_flight).into_string().contains("3 given up"));
     }
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use quire_client::{Client, RecordAges};
 use quire_command::failure::Failure;
 use quire_command::group::explain::{Finding, Snapshot};
+use quire_command::group::stuck::StuckRecords;
 use quire_command::group::{self, TotalLag};
 use quire_command::time;
 use quire_command::topic::settings::is_compacted;
@@ -28,6 +29,8 @@ pub struct Watch {
     topics: BTreeSet<String>,
     compacted: BTreeSet<String>,
     ages: RecordAges,
+    stuck_records: StuckRecords,
+    has_reset_to_undo: bool,
 }
 
 /// A group at one time, with the conclusions from its samples.
@@ -40,6 +43,7 @@ pub struct Status {
     pub findings: Vec<Finding>,
     /// Whether the group has lag and only one sample, which cannot show that the lag grows.
     pub is_measuring: bool,
+    pub has_reset_to_undo: bool,
 }
 
 impl Watch {
@@ -61,13 +65,16 @@ impl Watch {
         group::mirrored::mark(&client.admin(), &mut snapshot).await;
         group::share_starts::subtract_older(&client.admin(), std::slice::from_mut(&mut snapshot)).await;
         group::blocking::add_transactions(&client.admin(), std::slice::from_mut(&mut snapshot)).await;
-        Ok(self.add(snapshot))
+        let mut status = self.add(snapshot);
+        status.findings.extend(self.stuck_records.find(client, &status.snapshot).await);
+        Ok(status)
     }
 
-    /// Also updates `topics` and `compacted`.
+    /// Also updates `topics`, `compacted` and `has_reset_to_undo`.
     async fn take_snapshot(&mut self, client: &Client, name: &str) -> Result<Snapshot, Failure> {
         let admin = client.admin();
         let report = admin.group_report(name).await.map_err(|error| group::group_failure(name, error))?;
+        self.has_reset_to_undo = report.last_reset.as_ref().is_some_and(|reset| !reset.previous.is_empty());
         let (description, at) = (&report.description, time::now());
         let committed = description.offsets.iter().map(|offset| &offset.topic);
         let topics = committed.chain(&description.summary.topics).cloned().collect_set();
@@ -104,7 +111,15 @@ impl Watch {
         }
         self.snapshots.push_back(snapshot.clone());
         let outlook = self.history.outlook(!snapshot.group.members.is_empty());
-        Status { snapshot, topics: self.topics.clone(), lag, outlook, findings, is_measuring }
+        Status {
+            snapshot,
+            topics: self.topics.clone(),
+            lag,
+            outlook,
+            findings,
+            is_measuring,
+            has_reset_to_undo: self.has_reset_to_undo,
+        }
     }
 }
 

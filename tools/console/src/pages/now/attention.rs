@@ -4,10 +4,11 @@ use std::cmp::Reverse;
 use std::time::Duration;
 
 use maud::{Html, html};
+use quire_client::Finding;
 use quire_command::choice::ClusterChoice;
 use quire_command::cluster::brokers::{StatusLine, finding_detail, status_lines};
 use quire_command::cluster::verdict::{drained_brokers, listed_warnings, summarize_health};
-use quire_command::output::{counted, thousands};
+use quire_command::output::{advise, counted, thousands};
 
 use super::Readings;
 use super::sentence::{predicate, rounded};
@@ -33,6 +34,8 @@ pub struct Entry {
     /// The problem, and then the remedy if one is known.
     lines: Vec<String>,
     command: CommandLine,
+    /// The rest of a remedy whose command is not its end.
+    after_command: String,
     /// Set for an event, which an administrator can dismiss.
     event_number: Option<u64>,
 }
@@ -68,6 +71,7 @@ pub fn render(context: &Context, readings: &Readings, entries: &[Entry]) -> Html
                         a href=(entry.address) { (view::text(&entry.subject)) }
                         @for (index, line) in entry.lines.iter().enumerate() { p.muted[index > 0] { (view::text(line)) } }
                         (entry.command)
+                        @if !entry.after_command.is_empty() { p { (view::text(&entry.after_command)) } }
                         @if may_dismiss && let Some(number) = entry.event_number {
                             (change::button(context, &DismissEvent { number }, "Dismiss"))
                         }
@@ -87,6 +91,7 @@ fn of_brokers(choice: &ClusterChoice, Health { report, disks, .. }: &Health) -> 
         address: "/cluster".to_owned(),
         lines,
         command: CommandLine::new(choice, "cluster status"),
+        after_command: String::new(),
         event_number: None,
     };
     let mut entries = Vec::new();
@@ -108,14 +113,7 @@ fn of_brokers(choice: &ClusterChoice, Health { report, disks, .. }: &Health) -> 
     }
 
     // The reporting broker is often not the one with the problem, so only the summary names a broker.
-    entries.extend(listed_warnings(report).map(|finding| Entry {
-        tone: if finding.needs_action { Tone::Bad } else { Tone::Warning },
-        subject: finding.summary.clone(),
-        address: page_of(finding).map_or("/cluster", |(_, address)| address).to_owned(),
-        lines: vec![finding_detail(finding)],
-        command: command_of(choice, finding),
-        event_number: finding.event_number,
-    }));
+    entries.extend(listed_warnings(report).map(|finding| of_finding(choice, finding)));
     for broker in drained_brokers(&report.status) {
         let lines = vec![
             "the broker is drained, so it leads only where no other replica can".to_owned(),
@@ -135,6 +133,22 @@ fn of_brokers(choice: &ClusterChoice, Health { report, disks, .. }: &Health) -> 
     entries
 }
 
+/// The detail contains the command. The block with the button Copy takes its place, so that the command appears once.
+fn of_finding(choice: &ClusterChoice, finding: &Finding) -> Entry {
+    let detail = finding_detail(finding);
+    let command = command_of(finding);
+    let (before, after) = detail.split_once(&advise(command.clone())).unwrap_or((&detail, ""));
+    Entry {
+        tone: if finding.needs_action { Tone::Bad } else { Tone::Warning },
+        subject: finding.summary.clone(),
+        address: page_of(finding).map_or("/cluster", |(_, address)| address).to_owned(),
+        lines: vec![before.trim_end().to_owned()],
+        command: CommandLine::of(choice, command),
+        after_command: after.trim_start_matches([' ', ',', ';', '.']).to_owned(),
+        event_number: finding.event_number,
+    }
+}
+
 fn of_topics(choice: &ClusterChoice, traffic: &Traffic) -> Vec<Entry> {
     let topics: Vec<_> = traffic.topics.iter().filter(|topic| topic.unavailable > 0).collect();
     let named = topics.iter().take(NAMED_MAX).map(|topic| Entry {
@@ -147,6 +161,7 @@ fn of_topics(choice: &ClusterChoice, traffic: &Traffic) -> Vec<Entry> {
             counted(topic.partitions, "partition")
         )],
         command: CommandLine::new(choice, "topic describe").argument(&topic.name),
+        after_command: String::new(),
         event_number: None,
     });
     let rest = (topics.len() > NAMED_MAX).then(|| Entry {
@@ -155,6 +170,7 @@ fn of_topics(choice: &ClusterChoice, traffic: &Traffic) -> Vec<Entry> {
         address: "/topics?sort=-health".to_owned(),
         lines: Vec::new(),
         command: CommandLine::new(choice, "topic list"),
+        after_command: String::new(),
         event_number: None,
     });
     named.chain(rest).collect()
@@ -168,6 +184,7 @@ fn of_replicas(choice: &ClusterChoice, traffic: &Traffic) -> Option<Entry> {
         address: "/topics?sort=-health".to_owned(),
         lines: vec![format!("under-replicated: {}", counted(partitions, "partition"))],
         command: CommandLine::new(choice, "topic list"),
+        after_command: String::new(),
         event_number: None,
     })
 }
@@ -189,6 +206,7 @@ fn of_groups(choice: &ClusterChoice, traffic: &Traffic) -> Vec<Entry> {
             (None, None) => vec![format!("the group {}", predicate(group))],
         },
         command: CommandLine::new(choice, "group explain").argument(&group.name),
+        after_command: String::new(),
         event_number: None,
     });
     let list = |tone, subject, lines| Entry {
@@ -197,6 +215,7 @@ fn of_groups(choice: &ClusterChoice, traffic: &Traffic) -> Vec<Entry> {
         address: "/groups?sort=-behind".to_owned(),
         lines,
         command: CommandLine::new(choice, "group list"),
+        after_command: String::new(),
         event_number: None,
     };
     let worst_of_rest = groups.iter().skip(NAMED_MAX).map(tone).max();
@@ -222,6 +241,7 @@ fn of_dead_letters(choice: &ClusterChoice, traffic: &Traffic) -> Vec<Entry> {
         command: CommandLine::new(choice, "group retry")
             .argument(letters.group.as_deref().unwrap_or("GROUP"))
             .flag("--dry-run", true),
+        after_command: String::new(),
         event_number: None,
     });
     let rest = (topics.len() > NAMED_MAX).then(|| Entry {
@@ -230,6 +250,7 @@ fn of_dead_letters(choice: &ClusterChoice, traffic: &Traffic) -> Vec<Entry> {
         address: address::dead_letters(&topics[NAMED_MAX].topic),
         lines: Vec::new(),
         command: CommandLine::new(choice, "topic list"),
+        after_command: String::new(),
         event_number: None,
     });
     named.chain(rest).collect()
@@ -239,7 +260,7 @@ fn of_dead_letters(choice: &ClusterChoice, traffic: &Traffic) -> Vec<Entry> {
 mod tests {
     use std::sync::Arc;
 
-    use quire_client::{BrokerId, BrokerState, Finding};
+    use quire_client::{BrokerId, BrokerState, Timestamp};
 
     use super::super::fixtures::{brokers, group, stuck, traffic};
     use super::*;
@@ -294,5 +315,21 @@ mod tests {
         let health = changed(brokers(&[]), |it| it.report.status.brokers[0].state = BrokerState::Fenced);
         let entries = collect(&ClusterChoice::default(), &Readings { health, traffic: Reading::Pending });
         assert!(entries[0].lines[1].contains("broker 2"), "{:?}", entries[0].lines);
+    }
+
+    #[test]
+    fn a_finding_shows_its_command_once() {
+        let command = quire_protocol::command!("topic list");
+        let detail = format!("look first: {command}; then decide");
+        let mut finding = Finding::of_client(BrokerId(1), "check", "summary".into(), detail);
+        finding.command = Some(command);
+        let entry = of_finding(&ClusterChoice::default(), &finding);
+        assert_eq!([&*entry.lines.concat(), &*entry.after_command], ["look first:", "then decide"]);
+
+        finding.event_number = Some(7);
+        finding.event_at = Some(Timestamp(0));
+        let entry = of_finding(&ClusterChoice::default(), &finding);
+        assert!(entry.lines[0].ends_with("once you have dealt with it:"), "{:?}", entry.lines);
+        assert!(entry.command.to_string().ends_with("cluster dismiss 7"));
     }
 }

@@ -36,15 +36,7 @@ pub async fn page(
     Path(name): Path<String>,
     Params(mut query): Params<Query>,
 ) -> Result<(StatusCode, Page), PageError> {
-    let partitions = match count_partitions(&context, &name).await {
-        Err(error) if error.status() == StatusCode::NOT_FOUND => {
-            return topics::offer_undeletion(&context, &name)
-                .await
-                .map(|page| (StatusCode::NOT_FOUND, page))
-                .ok_or(error);
-        }
-        counted => counted?,
-    };
+    let partitions = count_partitions(&context, &name).await?;
     if query.is_tail() {
         (query.from, query.until, query.after) = (None, None, None);
     }

@@ -75,6 +75,9 @@ impl Change for ChangeSetting {
             @if let Some(warning) = key_index_warning(&topic, key, new.as_deref().unwrap_or_default()) {
                 p.notice.warning { (view::text(warning)) }
             }
+            @if let Some(warning) = self.value.as_deref().and_then(|value| settings::missing_unit_warning(key, value)) {
+                p.notice.warning { (view::text(&warning)) }
+            }
             @if is_destructive {
                 p.notice.warning {
                     "The brokers may delete existing records because of this change. Only an archive can bring those back."

@@ -10,7 +10,7 @@ use quire_client::{NewTopic, TopicDefaults};
 use quire_command::failure::Failure;
 use quire_command::flags::parse_key_value;
 use quire_command::output::counted;
-use quire_command::topic::settings::{CLEANUP_POLICY_KEY, format_value, is_inherited};
+use quire_command::topic::settings::{CLEANUP_POLICY_KEY, format_value, is_inherited, missing_unit_warning};
 use serde::{Deserialize, Serialize};
 
 use super::settings::value_with_unit;
@@ -46,7 +46,7 @@ pub async fn page(State(context): State<Arc<Context>>) -> Page {
     let count = |name: &str| html! { input type="number" min="1" name=(name) placeholder=(default(name)); };
     let fields = html! {
         (view::field("Name", html! {
-            input name="name" pattern="[A-Za-z0-9._\\-]+" title="Letters, digits, dots, underscores and hyphens"
+            input name="name" pattern="\\s*[A-Za-z0-9._\\-]+\\s*" title="Letters, digits, dots, underscores and hyphens"
                 required autofocus autocomplete="off" placeholder="letters, digits, dots, underscores and hyphens";
         }))
         .toolbar { (view::field("Partitions", count("partitions"))) (view::field("Replicas", count("replicas"))) }
@@ -142,6 +142,9 @@ impl Change for CreateTopic {
             p {
                 "The broker accepts the topic, with " strong { (counted(topic.partitions.len() as u64, "partition")) } " and "
                 strong { (counted(topic.replicas.into(), "replica")) } " of each."
+            }
+            @for warning in settings.iter().filter_map(|(key, value)| missing_unit_warning(key, value)) {
+                p.notice.warning { (view::text(&warning)) }
             }
             @if !set.is_empty() { (view::table("Settings", &COLUMNS, rows)) }
         };

@@ -16,7 +16,7 @@ use quire_command::output;
 use quire_command::partitioner;
 use quire_command::schema::RecordPart;
 use quire_command::time;
-use quire_command::topic::settings::setting_of;
+use quire_command::topic::settings::{is_compacted, setting_of};
 use quire_protocol::batch::{BatchBuilder, Compression, Header};
 use quire_protocol::is_internal_topic;
 use serde::{Deserialize, Serialize};
@@ -97,6 +97,11 @@ impl ProduceRecord {
         if self.tombstone && !self.value.is_empty() {
             return Err(
                 Failure::usage("a tombstone has no value").hint("clear the value, or uncheck Tombstone")
+            );
+        }
+        if self.tombstone && self.key.is_none() {
+            return Err(
+                Failure::usage("a tombstone needs a key").hint("enter the key whose records it deletes")
             );
         }
         Ok((!self.tombstone).then(|| self.value.replace("\r\n", "\n")))
@@ -218,7 +223,8 @@ impl Change for ProduceRecord {
                         pre { code { (view::lines(value, PREVIEW_CHARS_MAX)) } }
                         span.muted { (output::bytes(value.len() as u64)) }
                     }
-                    None => span.muted { "none: a tombstone. Compaction deletes the earlier records of its key." },
+                    None if is_compacted(&topic) => span.muted { "none: a tombstone. Compaction deletes the earlier records of its key." },
+                    None => span.muted { "none: a tombstone. The topic is not compacted, so the earlier records of its key stay." },
                 } }
                 @if !record.headers.is_empty() {
                     dt { "Headers" }
@@ -311,5 +317,12 @@ mod tests {
         let refusal = |encoded| form(encoded).record().expect_err("invalid").to_string();
         assert!(refusal("value=v&tombstone=true").starts_with("error: a tombstone has no value"));
         assert!(refusal("headers=a%3Db%0A%3Dc").starts_with("error: line 2 of the headers"));
+    }
+
+    #[test]
+    fn a_tombstone_needs_a_key() {
+        let refusal = form("key=&tombstone=true").record().expect_err("invalid").to_string();
+        assert!(refusal.starts_with("error: a tombstone needs a key"), "{refusal}");
+        assert_eq!(form("key=k&tombstone=true").record().expect("a record").value, None);
     }
 }

@@ -4,8 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::State;
+use axum::http::Uri;
 use maud::{Html, html};
-use quire_client::{DeletedTopic, UndeletedTopic};
+use quire_client::{DeletedTopic, ErrorCode, UndeletedTopic};
 use quire_command::access_preview;
 use quire_command::advice;
 use quire_command::failure::Failure;
@@ -74,8 +75,16 @@ pub async fn page(State(context): State<Arc<Context>>) -> Result<Page, PageError
     Ok(Page::new(Section::Topics, TITLE, body))
 }
 
-/// Returns the page for the address of a topic that does not exist, if a deleted one had that name.
-pub async fn offer(context: &Context, name: &str) -> Option<Page> {
+/// Returns the page for any address of a topic that does not exist, if a deleted one had that name.
+pub async fn offer(context: &Context, uri: &Uri) -> Option<Page> {
+    let name: &str = &address::topic_of(uri)?;
+    // A newer topic can have the name, and lack only the requested record.
+    if context.client.admin().describe_topic_metadata(name).await.err()?.code()
+        != Some(ErrorCode::UnknownTopic)
+    {
+        return None;
+    }
+
     let deleted = context.client.admin().list_deleted_topics().await.ok()?;
     let topic =
         deleted.topics.iter().filter(|topic| topic.name == name).max_by_key(|topic| topic.deleted_at)?;
