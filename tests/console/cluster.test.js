@@ -34,6 +34,10 @@ test("brokers are drained, emptied, stopped under load and started", async (t) =
   assert.match(await drained.locator("code").innerText(), /^quire cluster drain 2 --undo/);
   await inspect(page, "now-drained");
   await drained.getByRole("link").click();
+  await page.getByRole("button", { name: "Show the plan" }).click();
+  await page.locator("dialog[open]").getByText(/broker 2 is drained, so the plan takes \d+ preferred leadership/).waitFor();
+  await page.keyboard.press("Escape");
+  assert.match(await cluster.shell("quire cluster rebalance 2>&1"), /warning: broker 2 is drained/);
   await press(page, 2, "Undo drain");
   const undo = await shownCommand(page);
   await confirm(page);

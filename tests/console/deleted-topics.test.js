@@ -16,6 +16,13 @@ test("deleted topics show their size, and are undeleted, renamed and purged", as
   const page = await signIn(t, (await cluster.console()).link);
   const row = (/** @type {string} */ name) => page.locator("tbody tr", { hasText: name });
 
+  for (const path of ["/topics/logs", "/topics/logs/settings", "/topics/logs/records/0/0", "/replay?topic=logs"]) {
+    assert.equal((await page.goto(path))?.status(), 404);
+    await page.getByRole("button", { name: "Undelete" }).waitFor();
+  }
+  await page.goto("/topics/orders/records/0/9");
+  assert.equal(await page.getByRole("button", { name: "Undelete" }).count(), 0, "a newer topic has the name");
+
   await page.goto("/deleted-topics");
   assert.match(await row("orders").innerText(), /name in use\s+1\s+1\s+\d+\sB/);
   await inspect(page, "deleted-topics");

@@ -208,4 +208,29 @@ test("a running group is paused, moved and resumed", async (t) => {
   await page.getByRole("button", { name: "Resume" }).click();
   await confirm(page);
   assert.equal((await cluster.json("group", "describe", "billing"))[0].paused, null);
+  await page.getByRole("button", { name: "Undo last reset" }).click();
+  assert.match(await shownCommand(page), /--undo --live --profile dev$/);
+});
+
+test("a change reaches the group whose name ends with a space", async (t) => {
+  const cluster = await Cluster.start(t);
+  await cluster.shell("quire topic create orders && for group in a 'a '; do quire group reset \"$group\" --topic orders --to end; done");
+  const page = await signIn(t, cluster.dev.console);
+  await page.goto(address("a "));
+  await page.getByRole("button", { name: "Delete group" }).click();
+  await confirm(page);
+  assert.deepEqual((await cluster.json("group", "list")).map((it) => it.name), ["a"]);
+});
+
+test("Explain shows the record at which a member has stopped", async (t) => {
+  const cluster = await Cluster.start(t);
+  await cluster.shell(`quire topic create orders --partitions 1 && printf 'good\\npoison\\n' | quire produce orders &&
+    quire group reset billing --topic orders --to 1`);
+  cluster.background("kcat", "-b", cluster.dev.kafka, "-X", "enable.auto.commit=false", "-X", "enable.auto.offset.store=false",
+    "-G", "billing", "orders");
+  const page = await signIn(t, cluster.dev.console);
+  await page.goto(address("billing"));
+  const finding = page.locator(".findings li", { hasText: /first uncommitted record has offset 1,.* value "poison"/ });
+  assert.match(await finding.locator("code").innerText(), /^quire group reset billing .*--to 2 --forward-only/);
+  await inspect(page, "group-stuck-record");
 });

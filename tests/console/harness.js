@@ -4,6 +4,7 @@ import { execFile, spawn } from "node:child_process";
 import { once } from "node:events";
 import { existsSync } from "node:fs";
 import { mkdtemp, rm } from "node:fs/promises";
+import { createServer } from "node:net";
 import { tmpdir } from "node:os";
 import { basename, delimiter, dirname, join, resolve } from "node:path";
 import { createInterface } from "node:readline";
@@ -44,11 +45,17 @@ export class Cluster {
 
   /** Like `start`, with more environment. @param {TestContext} test @param {Record<string, string>} env @param {string[]} flags */
   static async startWith(test, env, ...flags) {
-    const cluster = new Cluster(await mkdtemp(join(tmpdir(), "quire-console-")));
+    const cluster = await Cluster.withoutBrokers(test);
     Object.assign(cluster.env, env);
-    test.after(() => cluster.#remove());
     cluster.dev =
       await cluster.serve("dev", "--listen", ANY_PORT, "--admin", ANY_PORT, "--kafka", ANY_PORT, "--console", ANY_PORT, ...flags);
+    return cluster;
+  }
+
+  /** Makes only the home directory, for a test that starts its own brokers. @param {TestContext} test */
+  static async withoutBrokers(test) {
+    const cluster = new Cluster(await mkdtemp(join(tmpdir(), "quire-console-")));
+    test.after(() => cluster.#remove());
     return cluster;
   }
 
@@ -103,6 +110,15 @@ export class Cluster {
   }
 }
 
+/** Returns distinct addresses that are free now. @param {number} count */
+export async function freeAddresses(count) {
+  const servers = Array.from({ length: count }, () => createServer().listen(0, "127.0.0.1"));
+  await Promise.all(servers.map((server) => once(server, "listening")));
+  const addresses = servers.map((server) => `127.0.0.1:${/** @type {import("node:net").AddressInfo} */ (server.address()).port}`);
+  await Promise.all(servers.map((server) => once(server.close(), "close")));
+  return addresses;
+}
+
 /** Starts Chromium, which ends with the test. @param {TestContext} test */
 export async function startBrowser(test) {
   const candidates = (process.env.PATH ?? "").split(delimiter).map((folder) => join(folder, "chromium"));
@@ -129,7 +145,8 @@ export async function signIn(test, link) {
 export async function open(test, link) {
   const { origin } = new URL(link);
   const browser = await startBrowser(test);
-  const page = await browser.newPage({ baseURL: new URL("/", link).href, viewport: { width: 1440, height: 900 } });
+  // The tests sign their own certificates.
+  const page = await browser.newPage({ baseURL: new URL("/", link).href, viewport: { width: 1440, height: 900 }, ignoreHTTPSErrors: true });
   /** @type {string[]} */
   const problems = [];
   problemsOfPage.set(page, problems);

@@ -71,6 +71,7 @@ test("an event is listed once, and an administrator dismisses it", async (t) => 
   assert.equal(await event.count(), 1);
   assert.match(await event.innerText(), /the partitions are: orders-0/);
   assert.match(await event.locator("code").innerText(), /^quire cluster dismiss 1\b/);
+  assert.equal((await event.innerText()).match(/cluster dismiss/g)?.length, 1);
   await inspect(page, "now-event");
 
   const viewer = await signIn(t, (await cluster.console("--profile", "./viewer.toml", "--broker", cluster.dev.address)).link);

@@ -29,6 +29,7 @@ test("topics are created, changed, written, trimmed and deleted as the shown com
     await inspect(page, "new-topic");
     await page.getByLabel("Name", { exact: true }).fill("my orders");
     assert.equal(await page.locator("input[name=name]:invalid").count(), 1);
+    assert.match(await preview(page, { Name: "orders ", Retention: "30" }, "Preview"), /retention.ms=30 has no unit/);
     assert.match(await preview(page, { Name: "orders", Replicas: "4" }, "Preview"), /4 replicas: expected 1 to 3/);
     assert.match(await preview(page, { Partitions: "2", Replicas: "1", Retention: "30d", Further: "sync=interval\n" }, "Preview"),
       /2 partitions and 1 replica/);

@@ -82,6 +82,10 @@ test("transactions and the audit log", async (t) => {
     await admin.getByText("1 record, newest first.").waitFor();
     assert.equal((await cluster.json("audit", "--user", "admin ", "--resource", " pay", "--action", "topic.create ")).length, 1);
 
+    await admin.goto("/audit?resource=pa&until=2099-01-01");
+    assert.match(await admin.locator("main").innerText(), /a date means its midnight[^]*only by its whole name/);
+    assert.match(await cluster.shell("quire audit --resource pa --until 2099-01-01 2>&1"), /its midnight[^]*its whole name/);
+
     assert.equal((await admin.goto("/audit?action=topic.delte"))?.status(), 400);
     await admin.getByText('did you mean "topic.delete"?').waitFor();
     assert.doesNotMatch(await admin.locator("main").innerText(), /complete/);
