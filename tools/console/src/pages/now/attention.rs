@@ -8,7 +8,8 @@ use quire_client::Finding;
 use quire_command::choice::ClusterChoice;
 use quire_command::cluster::brokers::{StatusLine, finding_detail, status_lines};
 use quire_command::cluster::verdict::{drained_brokers, listed_warnings, summarize_health};
-use quire_command::output::{advise, counted, thousands};
+use quire_command::cluster_flags::with_cluster_flags;
+use quire_command::output::{counted, thousands};
 
 use super::Readings;
 use super::sentence::{predicate, rounded};
@@ -137,7 +138,7 @@ fn of_brokers(choice: &ClusterChoice, Health { report, disks, .. }: &Health) -> 
 fn of_finding(choice: &ClusterChoice, finding: &Finding) -> Entry {
     let detail = finding_detail(finding);
     let command = command_of(finding);
-    let (before, after) = detail.split_once(&advise(command.clone())).unwrap_or((&detail, ""));
+    let (before, after) = detail.split_once(&with_cluster_flags(&command)).unwrap_or((&detail, ""));
     Entry {
         tone: if finding.needs_action { Tone::Bad } else { Tone::Warning },
         subject: finding.summary.clone(),
