@@ -61,7 +61,7 @@ test("a read-only console plays each record once, across steps, a shared address
 
   await page.goto(page.url());
   await waitForRows(page, 10);
-  await page.getByText("at most 40 records in all").waitFor();
+  await page.getByText(/\b40 records in all/).waitFor();
   assert.deepEqual(await rows(page), expected.slice(0, 10));
   await inspect(page, "replay-paused");
   await page.getByRole("button", { name: "Play" }).click();

@@ -72,6 +72,20 @@ impl Producer {
     ) -> Result<RecordMetadata, SendIfError> {
         self.shared.send_if(topic, records.into_iter().collect(), condition).await
     }
+
+    /// Names this producer's hash to the brokers, as it does before its first keyed record. Call it if you choose partitions by that
+    /// hash yourself, as for [`Condition::end_offset`]: a topic's first keys may fit several hashes, and tools then ask for the hash.
+    ///
+    /// # Errors
+    /// If the topic cannot be looked up.
+    pub async fn announce_key_hash(&self, topic: &str) -> Result<(), SendError> {
+        let shared = &self.shared;
+        let last_error = LastError::default();
+        let lookup = admission::look_up_topic(&shared.client, topic, None, &last_error);
+        let topic = shared.limit_lookup(Instant::now().into_std(), &last_error, lookup).await?;
+        shared.choose_hash(&shared.hashes.of(&topic), &topic, Backpressure::Wait).await;
+        Ok(())
+    }
 }
 
 impl ProducerInner {

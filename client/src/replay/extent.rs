@@ -34,7 +34,7 @@ pub struct Extent {
 pub struct Rehearsal {
     /// The exact number of records that the replay returns.
     pub records: u64,
-    /// The timestamp of the first of them; `None` if there is none.
+    /// The earliest timestamp among them; `None` if there is no record. It is [`Timestamp::NONE`] only if no record has a timestamp.
     pub first: Option<Timestamp>,
     /// The latest timestamp among the replayed records.
     pub last: Option<Timestamp>,
@@ -83,7 +83,8 @@ impl ReplayBuilder {
             }
             schedule.on_record_returned(now, replay.play_time());
             rehearsal.records += 1;
-            rehearsal.first.get_or_insert(record.timestamp);
+            let times = rehearsal.first.into_iter().chain([record.timestamp]);
+            rehearsal.first = times.min_by_key(|time| (*time == Timestamp::NONE, *time));
             rehearsal.last = rehearsal.last.max(Some(record.timestamp));
         }
         rehearsal.takes = now - start;

@@ -49,6 +49,7 @@ mod operations;
 mod outage_retries;
 mod outages;
 mod partitioners;
+mod previews;
 mod principals;
 mod profiles;
 mod quotas;

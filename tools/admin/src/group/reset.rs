@@ -5,6 +5,7 @@ use quire_client::{Client, LiveReset};
 use quire_command::advice;
 use quire_command::failure::Failure;
 use quire_command::flags::JsonArg;
+use quire_command::group::confirmation::{ShownMove, ShownReset};
 use quire_command::group::reset::{self, Plan, Request, Target, parse_shift};
 use quire_command::group::running::find_unmoved;
 use quire_command::group::{group_failure, parse_group_name};
@@ -106,9 +107,20 @@ pub(super) async fn run(client: &Client, args: &ResetArgs) -> Result<(), Failure
         output::note(&format!("nothing changed, a dry run{made}"));
         return Ok(());
     }
+    let is_skip = args.forward_only
+        || request.target().is_skip(plan.changes.iter().map(|change| (change.from, change.to)));
     let question = confirmation_prompt(args, &plan);
     if !args.yes && (plan.has_side_effects || question::is_interactive()) {
         question::require_confirmation(&question, "nothing changed")?;
+        let shown = ShownReset {
+            moves: ShownMove::all_of(&plan),
+            last_reset_at: plan.last_reset_at,
+            is_live: args.live,
+            is_skip,
+        };
+        if let Some(change) = shown.look_up_change(client, &args.group).await? {
+            return Err(Failure::failed(format!("nothing changed: {change}")).hint("run the command again"));
+        }
     }
     let (admin, forget) = (client.admin(), plan.forget.keys().copied().collect_set());
     if args.live && !plan.is_new_group {
@@ -116,8 +128,7 @@ pub(super) async fn run(client: &Client, args: &ResetArgs) -> Result<(), Failure
         let mut reset = LiveReset::to(plan.offsets());
         reset.forget = forget;
         reset.is_partial_undo = plan.is_partial_undo;
-        reset.is_skip = args.forward_only
-            || request.target().is_skip(plan.changes.iter().map(|change| (change.from, change.to)));
+        reset.is_skip = is_skip;
         let change = admin.reset_running_group(&args.group, &reset).await;
         args.wait
             .for_members(&args.group, &change.map_err(|error| group_failure(&args.group, error))?)

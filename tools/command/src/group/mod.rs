@@ -2,6 +2,7 @@
 
 pub mod away;
 pub mod blocking;
+pub mod confirmation;
 pub mod dead_letters;
 pub mod deletion;
 pub mod explain;

@@ -9,7 +9,7 @@
 //! A copy that fits the destination only without those headers cannot be recognized. A rejected record arrives after the later
 //! records that were accepted, unless [`super::newer_values`] leaves it out.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::fmt;
 use std::ops::{Range, RangeInclusive};
 use std::str::FromStr;
@@ -46,6 +46,17 @@ pub struct CopiedRecords {
     rewritten_keys: Option<HashSet<Vec<u8>>>,
     /// The destination's end before the copies; `None` if a later run cannot search there.
     since: Option<SearchStart>,
+    /// `None` if the destination was not searched.
+    search: Option<Search>,
+}
+
+/// A finished search, which a run continues as the destination grows.
+#[derive(Debug, Clone)]
+pub(super) struct Search {
+    pub(super) source: String,
+    /// The search has read each partition up to this offset at least.
+    pub(super) ends: BTreeMap<PartitionIndex, Offset>,
+    pub(super) is_compacted: bool,
 }
 
 /// The copies of 64 consecutive offsets.
@@ -63,11 +74,17 @@ struct NewestCopy {
 }
 
 /// The original of a copy.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) struct Origin {
     pub(super) partition: PartitionIndex,
     pub(super) offset: u64,
     pub(super) timestamp: Timestamp,
+}
+
+impl Origin {
+    pub(super) fn of(original: &ConsumedRecord) -> Origin {
+        Origin { partition: original.partition, offset: original.offset.0, timestamp: original.timestamp }
+    }
 }
 
 impl SearchStart {
@@ -85,6 +102,10 @@ impl SearchStart {
 }
 
 impl CopiedRecords {
+    pub(super) fn none(is_compacted: bool) -> CopiedRecords {
+        CopiedRecords { newest: is_compacted.then(HashMap::new), ..CopiedRecords::default() }
+    }
+
     /// Returns no records, and keeps the destination's end for a later run.
     pub async fn at_end(client: &Client, into: &str) -> CopiedRecords {
         // The replay itself needs only the permission to produce, so a failed lookup does not stop it.
@@ -115,9 +136,10 @@ impl CopiedRecords {
         source: &str,
     ) -> Result<CopiedRecords, Failure> {
         let topic = client.admin().describe_topic_metadata(into).await.map_err(search_failure)?;
+        let ends = list_ends(client, &topic).await.map_err(search_failure)?;
         let mut since = since.clone();
         if let SearchStart::Offsets(offsets) = &mut since {
-            complete_offsets(offsets, &list_ends(client, &topic).await.map_err(search_failure)?, into)?;
+            complete_offsets(offsets, &ends, into)?;
         }
 
         // Another producer's open transaction must not hide the copies after it.
@@ -135,10 +157,14 @@ impl CopiedRecords {
             }
         }
 
-        let newest = is_compacted(&topic).then(HashMap::new);
-        let rewritten_keys = (is_compacted(&topic) || has_key_index(&topic)).then(HashSet::new);
-        let mut copied =
-            CopiedRecords { newest, rewritten_keys, since: Some(since), ..CopiedRecords::default() };
+        let is_compacted = is_compacted(&topic);
+        let ends = ends.iter().map(|end| (end.partition, end.offset)).collect_map();
+        let mut copied = CopiedRecords {
+            rewritten_keys: (is_compacted || has_key_index(&topic)).then(HashSet::new),
+            since: Some(since),
+            search: Some(Search { source: source.to_owned(), ends, is_compacted }),
+            ..CopiedRecords::none(is_compacted)
+        };
         while let Some(copy) = consumer.try_next().await.map_err(search_failure)? {
             // Another producer's later timestamp can make the read start before the copies of an unrelated replay.
             if time_min.is_none_or(|time| copy.timestamp >= time) {
@@ -153,26 +179,31 @@ impl CopiedRecords {
         self.rewritten_keys.as_ref().zip(record.key.as_deref()).is_some_and(|(keys, key)| keys.contains(key))
     }
 
-    /// Counts the copies of the records in these ranges.
-    pub fn count_within(&self, ranges: &[(PartitionIndex, Range<Offset>)]) -> u64 {
+    /// Returns whether a replay of these ranges may skip a record. Only a read tells how many: a range can have records of other times.
+    pub fn may_cover(&self, ranges: &[(PartitionIndex, Range<Offset>)]) -> bool {
         let ranges: HashMap<_, _> = ranges.iter().cloned().collect();
-        let count = |((partition, word), block): (&(PartitionIndex, u64), &CopiedBlock)| {
-            let offsets =
+        self.blocks.iter().any(|((partition, word), block)| {
+            let Some(range) = ranges.get(partition).filter(|range| !range.is_empty()) else { return false };
+            let mut offsets =
                 (0..64).filter(|bit| block.bits & (1 << bit) != 0).map(|bit| Offset(word * 64 + bit));
-            offsets.filter(|offset| ranges.get(partition).is_some_and(|range| range.contains(offset))).count()
-                as u64
-        };
-        self.blocks.iter().map(count).sum()
+            // In a compacted topic, a copy also stands for earlier records.
+            offsets.any(|offset| offset >= range.start && (offset < range.end || self.newest.is_some()))
+        })
     }
 
     /// Returns whether the destination has this record. Call it once for each record, in order, and send the record if it returns `false`.
     pub fn should_skip(&mut self, record: &ConsumedRecord) -> bool {
-        let offset = record.offset.0;
+        self.has(Origin::of(record), record.key.as_deref())
+    }
+
+    /// As [`CopiedRecords::should_skip`].
+    pub(super) fn has(&mut self, record: Origin, key: Option<&[u8]>) -> bool {
+        let offset = record.offset;
         let block = self.blocks.get(&(record.partition, offset / 64));
         let is_copied = block.is_some_and(|block| {
             block.bits & (1 << (offset % 64)) != 0 && block.timestamps.contains(&record.timestamp)
         });
-        let (Some(newest), Some(key)) = (&mut self.newest, record.key.as_deref()) else {
+        let (Some(newest), Some(key)) = (&mut self.newest, key) else {
             return is_copied;
         };
 
@@ -202,8 +233,16 @@ impl CopiedRecords {
         Some(since)
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.blocks.is_empty()
+    }
+
+    pub(super) fn search(&self) -> Option<&Search> {
+        self.search.as_ref()
+    }
+
     /// Adds a record of the destination, which may be a copy from `topic`.
-    fn add(&mut self, copy: &ConsumedRecord, topic: &str) {
+    pub(super) fn add(&mut self, copy: &ConsumedRecord, topic: &str) {
         let Some(origin @ Origin { partition, offset, timestamp }) = origin_in(topic, copy) else {
             if let (Some(keys), Some(key)) = (&mut self.rewritten_keys, &copy.key) {
                 keys.insert(key.to_vec());

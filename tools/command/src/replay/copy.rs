@@ -1,16 +1,20 @@
 //! `--into`: produces replayed records to a topic, with headers that record their origin.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use clap::ValueEnum;
 use quire_client::{
-    Client, Compression, ConsumedRecord, Delivery, ErrorCode, Header, KeyHash, Offset, PartitionIndex,
-    Producer, Record, RecordMetadata, SendError,
+    Client, Compression, ConsumedRecord, Delivery, Header, KeyHash, Offset, PartitionIndex, Partitioner,
+    Producer, Record, SendError,
 };
 use quire_protocol::batch::{self, BatchBuilder};
 use quire_protocol::limits;
+use tokio::sync::oneshot;
 
+use super::conditional::{Arrival, ConditionalWriter, Outcome, is_too_large};
+use super::copied::{CopiedRecords, Origin};
 use crate::failure::Failure;
 use crate::interface::Interface;
 use crate::output::{counted, thousands};
@@ -26,6 +30,8 @@ pub const OFFSET_HEADER: &str = "quire.replay.offset";
 /// The original timestamp (milliseconds since 1970 UTC, decimal).
 pub const TIMESTAMP_HEADER: &str = "quire.replay.timestamp";
 const ORIGIN_HEADERS: usize = 4;
+/// In a conditional copy, records without a key change their partition after so many offsets of the source.
+const KEYLESS_RUN_OFFSETS: u64 = 256;
 
 /// How a copy chooses each record's partition in the destination.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -55,7 +61,10 @@ pub struct Copy {
     interface: Interface,
     /// That of the first compressed batch in the source. It stays, because each change must wait for the records in flight.
     compression: Compression,
-    producers: Vec<(Compression, Producer)>,
+    producers: Vec<(Compression, Arc<Producer>)>,
+    /// `None` sends every record, whatever the destination has.
+    conditional: Option<ConditionalWriter>,
+    has_announced_hash: bool,
     outstanding: VecDeque<PendingRecord>,
     progress: CopyProgress,
     /// Whether a delivery has failed, which stops the progress.
@@ -63,6 +72,8 @@ pub struct Copy {
     skipped: u64,
     /// The skipped records whose keys have newer values in the destination.
     outdated: u64,
+    /// The copies that another run has made too.
+    repeats: u64,
     /// The copies that fit the destination only without the headers of their origin.
     unlabelled: BTreeSet<(PartitionIndex, Offset)>,
     /// Records acknowledged.
@@ -87,7 +98,34 @@ struct PendingRecord {
     partition: PartitionIndex,
     offset: Offset,
     /// `None` for a skipped record.
-    delivery: Option<Delivery>,
+    delivery: Option<PendingCopy>,
+}
+
+enum PendingCopy {
+    Plain(Delivery),
+    Conditional(oneshot::Receiver<Outcome>),
+}
+
+impl PendingCopy {
+    /// Cancel safe.
+    async fn outcome(&mut self) -> Outcome {
+        match self {
+            PendingCopy::Plain(delivery) => delivery.await.map(|copy| Arrival::Appended {
+                partition: copy.partition,
+                offset: copy.offset,
+                follows_other_copies: false,
+                is_repeat: false,
+            }),
+            PendingCopy::Conditional(outcome) => outcome.await.unwrap_or(Err(SendError::Closed)),
+        }
+    }
+}
+
+/// The original of a copy, and the copy's partition. `None` leaves that choice to the producer.
+#[derive(Clone, Copy)]
+struct Route {
+    origin: Origin,
+    partition: Option<PartitionIndex>,
 }
 
 impl Copy {
@@ -111,11 +149,14 @@ impl Copy {
             interface: Interface::CommandLine,
             compression: Compression::None,
             producers: Vec::new(),
+            conditional: None,
+            has_announced_hash: false,
             outstanding: VecDeque::new(),
             progress: CopyProgress::default(),
             has_gap: false,
             skipped: 0,
             outdated: 0,
+            repeats: 0,
             unlabelled: BTreeSet::new(),
             acknowledged: 0,
             failed: 0,
@@ -172,6 +213,13 @@ impl Copy {
         Ok(Copy { hash, ..self })
     }
 
+    /// If `copied` comes from a search, also skips the records that another run copies after that search.
+    pub fn continue_search(&mut self, copied: &CopiedRecords) {
+        self.conditional = copied.search().map(|search| {
+            ConditionalWriter::new(&self.client, &self.topic, search.clone(), self.batch_bytes_max)
+        });
+    }
+
     /// Sets the interface whose flags or fields the advice names.
     #[must_use]
     pub fn made_in(self, interface: Interface) -> Copy {
@@ -203,6 +251,14 @@ impl Copy {
     /// Returns whether records were left out for a newer value, although the destination keeps every record of a key.
     pub fn lacks_history(&self) -> bool {
         self.outdated > 0 && !self.is_compacted
+    }
+
+    /// Describes the records that the destination has twice, although this run has searched for copies.
+    pub fn describe_repeats(&self) -> Option<String> {
+        let repeats = counted(self.repeats, "record");
+        (self.repeats > 0).then(|| {
+            format!("\"{}\" has {repeats} twice, because another replay ran at the same moment", self.topic)
+        })
     }
 
     /// Returns the partitioner in use.
@@ -243,7 +299,7 @@ impl Copy {
     ) -> Result<(), SendError> {
         self.wait_for_room().await?;
         let ConsumedRecord { partition, offset, .. } = record;
-        let chosen = self.choose_partition(&record);
+        let route = Route { origin: Origin::of(&record), partition: self.choose_partition(&record) };
         let record = replayed_record(record, self.keeps_timestamps);
 
         // Two producers keep no order between their records.
@@ -253,7 +309,7 @@ impl Copy {
             self.finish().await?;
         }
         if is_large {
-            let arrived = self.send_large(chosen, record, compression).await;
+            let arrived = self.send_large(route, record, compression).await;
             self.on_delivery(arrived)?;
             self.advance_progress(partition, offset);
             return Ok(());
@@ -262,7 +318,7 @@ impl Copy {
         if self.compression == Compression::None {
             self.compression = compression;
         }
-        let enqueued = self.enqueue_with(self.compression, chosen, record).await;
+        let enqueued = self.enqueue_with(self.compression, route, record).await;
         match enqueued {
             Ok(delivery) => {
                 self.outstanding.push_back(PendingRecord { partition, offset, delivery: Some(delivery) });
@@ -307,7 +363,7 @@ impl Copy {
     pub async fn next_ack(&mut self) -> Result<(), SendError> {
         let Some(pending) = self.outstanding.front_mut() else { return std::future::pending().await };
         let arrived = match &mut pending.delivery {
-            Some(delivery) => Some(delivery.await),
+            Some(delivery) => Some(delivery.outcome().await),
             None => None,
         };
         let PendingRecord { partition, offset, .. } = *pending;
@@ -381,60 +437,69 @@ impl Copy {
 
     /// Returns `None` to leave the choice to the producer, which uses murmur2 with the topic's current partition count.
     fn choose_partition(&self, record: &ConsumedRecord) -> Option<PartitionIndex> {
-        match (self.hash, &record.key) {
-            (None, _) => Some(record.partition),
-            (Some(KeyHash::Murmur2), _) | (_, None) => None,
-            (Some(hash), Some(key)) => Some(hash.partition(key, self.partitions)),
+        match (self.hash, &record.key, self.conditional.is_some()) {
+            (None, ..) => Some(record.partition),
+            (Some(KeyHash::Murmur2), _, false) | (_, None, false) => None,
+            (Some(hash), Some(key), _) => Some(hash.partition(key, self.partitions)),
+            // Every run must choose the same partition, because a condition holds for one partition.
+            (Some(_), None, true) => {
+                let turn = u64::from(record.partition.0) + record.offset.0 / KEYLESS_RUN_OFFSETS;
+                Some(PartitionIndex((turn % u64::from(self.partitions)) as u32))
+            }
         }
     }
 
     async fn enqueue_with(
         &mut self,
         compression: Compression,
-        partition: Option<PartitionIndex>,
+        route: Route,
         record: Record,
-    ) -> Result<Delivery, SendError> {
+    ) -> Result<PendingCopy, SendError> {
         let index = self.producers.iter().position(|(own, _)| *own == compression).unwrap_or_else(|| {
-            self.producers.push((compression, self.client.producer().compression(compression).build()));
+            let producer =
+                self.client.producer().partitioner(Partitioner::Hash(self.hash.unwrap_or_default()));
+            self.producers.push((compression, Arc::new(producer.compression(compression).build())));
             self.producers.len() - 1
         });
         let producer = &self.producers[index].1;
-        match partition {
-            Some(partition) => producer.enqueue_to(&self.topic, partition, record).await,
-            None => producer.enqueue(&self.topic, record).await,
+        match (route.partition, &mut self.conditional) {
+            (Some(partition), Some(writer)) => {
+                if !self.has_announced_hash && self.hash.is_some() && record.key.is_some() {
+                    producer.announce_key_hash(&self.topic).await?;
+                    self.has_announced_hash = true;
+                }
+                let outcome = writer.enqueue(Arc::clone(producer), partition, route.origin, record).await;
+                Ok(PendingCopy::Conditional(outcome))
+            }
+            (Some(partition), None) => {
+                producer.enqueue_to(&self.topic, partition, record).await.map(PendingCopy::Plain)
+            }
+            (None, _) => producer.enqueue(&self.topic, record).await.map(PendingCopy::Plain),
         }
     }
 
     /// Sends a record that fits only if it is compressed, or only without the headers of its origin. No other record may be in flight.
-    async fn send_large(
-        &mut self,
-        partition: Option<PartitionIndex>,
-        mut record: Record,
-        compression: Compression,
-    ) -> Result<RecordMetadata, SendError> {
-        let labelled = self.send_compressed(partition, &record, compression).await;
+    async fn send_large(&mut self, route: Route, mut record: Record, compression: Compression) -> Outcome {
+        let labelled = self.send_compressed(route, &record, compression).await;
         if !labelled.as_ref().is_err_and(is_too_large) {
             return labelled;
         }
 
         record.headers.truncate(record.headers.len() - ORIGIN_HEADERS);
-        let sent = self.send_compressed(partition, &record, compression).await?;
-        self.unlabelled.insert((sent.partition, sent.offset));
-        Ok(sent)
+        let arrival = self.send_compressed(route, &record, compression).await?;
+        if let Arrival::Appended { partition, offset, .. } = arrival {
+            self.unlabelled.insert((partition, offset));
+        }
+        Ok(arrival)
     }
 
     /// Tries the source's compression. Its producer may have used a higher level, so the strongest compression follows.
-    async fn send_compressed(
-        &mut self,
-        partition: Option<PartitionIndex>,
-        record: &Record,
-        compression: Compression,
-    ) -> Result<RecordMetadata, SendError> {
-        match async { self.enqueue_with(compression, partition, record.clone()).await?.await }.await {
+    async fn send_compressed(&mut self, route: Route, record: &Record, compression: Compression) -> Outcome {
+        match async { self.enqueue_with(compression, route, record.clone()).await?.outcome().await }.await {
             Err(error)
                 if is_too_large(&error) && !matches!(compression, Compression::None | Compression::Zstd) =>
             {
-                self.enqueue_with(Compression::Zstd, partition, record.clone()).await?.await
+                self.enqueue_with(Compression::Zstd, route, record.clone()).await?.outcome().await
             }
             sent => sent,
         }
@@ -454,14 +519,17 @@ impl Copy {
         Ok(())
     }
 
-    fn on_delivery(&mut self, arrived: Result<RecordMetadata, SendError>) -> Result<(), SendError> {
-        match &arrived {
-            Ok(copy) => {
+    fn on_delivery(&mut self, arrived: Outcome) -> Result<(), SendError> {
+        match arrived {
+            Ok(Arrival::Appended { partition, offset, follows_other_copies, is_repeat }) => {
+                self.repeats += u64::from(is_repeat);
                 self.acknowledged += 1;
-                if !self.has_gap {
-                    self.progress.destination_ends.insert(copy.partition, Offset(copy.offset.0 + 1));
+                // A continuation searches from these ends on, and must find the other run's copies too.
+                if !self.has_gap && !follows_other_copies {
+                    self.progress.destination_ends.insert(partition, Offset(offset.0 + 1));
                 }
             }
+            Ok(Arrival::CopiedMeanwhile) => self.skipped += 1,
             Err(_) => {
                 self.failed += 1;
                 self.has_gap = true;
@@ -494,14 +562,6 @@ pub fn describe_copy_into_itself(topic: &str, records_max: u64) -> String {
         "\"{topic}\" is replayed into itself: at most the {} that it has now",
         counted(records_max, "record")
     )
-}
-
-fn is_too_large(error: &SendError) -> bool {
-    match error {
-        SendError::RecordTooLarge { .. } | SendError::TooManyHeaders { .. } => true,
-        SendError::Broker(error) => error.code() == Some(ErrorCode::RecordTooLarge),
-        _ => false,
-    }
 }
 
 /// Builds the record to produce, whose last headers name its origin.

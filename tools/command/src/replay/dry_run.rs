@@ -1,10 +1,14 @@
 //! `--dry-run`: reports a replay's record count, time range and duration.
 
+use std::ops::Range;
 use std::time::Duration;
 
-use quire_client::{Extent, Rehearsal, Speed, Timestamp};
+use quire_client::{
+    Client, Error, Extent, IsolationLevel, Offset, PartitionIndex, Rehearsal, Speed, TimeRange, Timestamp,
+};
 use serde::Serialize;
 
+use super::span;
 use super::speed::{show_speed, speed_factor};
 use crate::output::counted;
 use crate::time;
@@ -24,6 +28,42 @@ pub struct DryRun<'a> {
     /// The limit of records in a second.
     #[serde(skip)]
     rate: Option<f64>,
+}
+
+/// The records that a replay reads.
+#[derive(Debug)]
+pub struct Scope<'a> {
+    /// The source.
+    pub topic: &'a str,
+    /// The offsets of the replay.
+    pub ranges: &'a [(PartitionIndex, Range<Offset>)],
+    /// The times outside which the replay has no record, or [`Extent`]'s ends if offsets limit the replay.
+    pub times: TimeRange,
+    /// The times that select among the records in `ranges`.
+    pub selected_times: TimeRange,
+    /// Which records of transactions the replay reads.
+    pub isolation: IsolationLevel,
+}
+
+impl Scope<'_> {
+    /// Returns whether the offsets and the ends of the partitions describe the replay. Late records make them mislead.
+    ///
+    /// # Errors
+    /// If a lookup fails.
+    pub async fn is_described_by(&self, client: &Client, extent: &Extent) -> Result<bool, Error> {
+        let Scope { topic, ranges, times, selected_times, isolation } = *self;
+        let (Some(first), Some(last)) = (extent.first, extent.last) else { return Ok(true) };
+        if first > last || span::has_other_times(client, topic, ranges, selected_times, isolation).await? {
+            return Ok(false);
+        }
+
+        let ends = [first, last];
+        let partitions = Vec::from_iter(ranges.iter().map(|(partition, _)| *partition));
+        let widened = span::widen(client, topic, &partitions, times, isolation, ends).await?;
+        let is_plausible = ends.iter().all(|end| (Timestamp(0)..=time::now()).contains(end));
+        // A rehearsal would download the archive, where a lookup cannot tell whether timestamps rise.
+        Ok(widened.is_none_or(|widened| is_plausible && span::is_unchanged(ends, widened)))
+    }
 }
 
 impl<'a> DryRun<'a> {
@@ -55,6 +95,11 @@ impl<'a> DryRun<'a> {
             speed,
             rate: None,
         }
+    }
+
+    /// Returns the number of records, or its upper bound.
+    pub fn records(&self) -> u64 {
+        if self.first.is_some() { self.records } else { 0 }
     }
 
     /// Formats two lines: the range, and the duration.

@@ -1,6 +1,9 @@
 //! Checks whether the ends of the partitions show a replay's whole span of time.
 
-use quire_client::{Client, Error, IsolationLevel, PartitionIndex, TimeRange, Timestamp};
+use std::collections::HashMap;
+use std::ops::Range;
+
+use quire_client::{Client, Error, IsolationLevel, Offset, PartitionIndex, TimeRange, Timestamp};
 
 /// Timestamps that are so far outside the ends of the partitions change no estimate (ms).
 const TOLERANCE_MS: i64 = 1000;
@@ -47,7 +50,41 @@ pub async fn widen(
     ]))
 }
 
+/// Returns whether these offsets include records from before or after `times`. Their number then says little about `times`.
+///
+/// # Errors
+/// If a lookup fails.
+pub async fn has_other_times(
+    client: &Client,
+    topic: &str,
+    ranges: &[(PartitionIndex, Range<Offset>)],
+    times: TimeRange,
+    isolation: IsolationLevel,
+) -> Result<bool, Error> {
+    // Only a read that ends at a time leaves records out.
+    let Some(until) = times.until else { return Ok(false) };
+    let ranges: HashMap<_, _> = ranges.iter().filter(|(_, range)| !range.is_empty()).cloned().collect();
+    let before = [0, times.from.map_or(0, |from| from.0.saturating_sub(TOLERANCE_MS))];
+    let after = [until.0.saturating_add(TOLERANCE_MS), i64::MAX];
+
+    for [from, until] in [before, after] {
+        if from >= until || ranges.is_empty() {
+            continue;
+        }
+        let other = TimeRange { from: Some(Timestamp(from)), until: Some(Timestamp(until)) };
+        let partitions = Vec::from_iter(ranges.keys().copied());
+        for found in client.admin().list_time_range(topic, partitions, other, isolation).await? {
+            let range = &ranges[&found.partition];
+            if found.offsets.start.max(range.start) < found.offsets.end.min(range.end) {
+                return Ok(true);
+            }
+        }
+    }
+    Ok(false)
+}
+
 /// Returns whether [`widen`] has left both times about where they were.
 pub fn is_unchanged(ends: [Timestamp; 2], widened: [Timestamp; 2]) -> bool {
-    ends.iter().zip(widened).all(|(end, widened)| end.0.abs_diff(widened.0) <= TOLERANCE_MS as u64)
+    ends[0] <= ends[1]
+        && ends.iter().zip(widened).all(|(end, widened)| end.0.abs_diff(widened.0) <= TOLERANCE_MS as u64)
 }

@@ -425,6 +425,9 @@ async fn replay(
         false => Extent { records_max: 0, first: None, last: None },
     };
     let copied = args.copied_records(other).await?;
+    if let Some(Sink::Copy(copy)) = &mut producing {
+        copy.continue_search(&copied);
+    }
     let newer_values = args.newer_values(other).await?;
     let (mut replay, lacks_deleted) = open(&builder, args, producing.as_ref()).await?;
     if args.into.as_ref() == Some(&args.topic) && client.cluster_id() == other.cluster_id() {
@@ -464,12 +467,12 @@ async fn replay(
     let newer_values =
         run.newer_values.as_ref().filter(|newer| !args.keep_newer_keys && newer.is_incomplete());
     let left_out = newer_values.and_then(NewerValues::describe_left_out);
-    if let Some(left_out) = &left_out {
-        output::note(&format!("warning: {left_out}"));
-    }
+    let repeats = if let Sink::Copy(copy) = &run.sink { copy.describe_repeats() } else { None };
+    let problems = Vec::from_iter(left_out.into_iter().chain(repeats));
+    problems.iter().for_each(|problem| output::note(&format!("warning: {problem}")));
     outcome.map(|exit| {
         run.skipped.exit_code(
-            if (lacks_deleted || lacks_history || left_out.is_some()) && exit == Exit::Done {
+            if (lacks_deleted || lacks_history || !problems.is_empty()) && exit == Exit::Done {
                 Exit::Failed
             } else {
                 exit
@@ -722,7 +725,8 @@ impl<'a> ReplayRun<'a> {
             },
             Sink::Origin(run) => run.add(record),
         }
-        self.first.get_or_insert(timestamp);
+        // A record without a timestamp has -1.
+        self.first = self.first.into_iter().chain([timestamp]).min_by_key(|time| (*time == -1, *time));
         self.last = self.last.max(Some(timestamp));
         Ok(None)
     }

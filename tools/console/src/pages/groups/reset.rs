@@ -8,6 +8,7 @@ use quire_client::{
     ErrorCode, GroupDescription, LiveReset, Offset, PartitionIndex, Position, Timestamp, TopicPartition,
 };
 use quire_command::failure::Failure;
+use quire_command::group::confirmation::{ShownMove, ShownReset};
 use quire_command::group::reset::{self, OffsetChange, Plan, Request, Target};
 use quire_command::group::{away, group_failure};
 use quire_command::interface::{Interface, LIVE_LABEL};
@@ -177,10 +178,14 @@ impl Change for ResetGroup {
             counted((plan.changes.len() + plan.forget.len()) as u64, "partition"),
             self.name
         );
+        let is_skip = target.is_skip(plan.changes.iter().map(|change| (change.from, change.to)));
         let effect = html! {
             (dry_run(&plan))
             @if is_log_end || plan.changes.iter().any(|change| change.asked > Some(change.to)) {
                 p.muted { "The button commits these offsets. The command can also skip records that arrive before it runs." }
+            }
+            @if self.live && !plan.is_paused && plan.changes.iter().any(|change| change.from >= Some(change.to)) && !is_skip {
+                p.muted { "A running group also reads again the records that it processes from now until the reset." }
             }
             @if self.live && !plan.is_share_group {
                 p.muted { "A consumer that stores its offsets outside Quire does not move. Change them there too." }
@@ -205,21 +210,22 @@ impl Change for ResetGroup {
             .await;
         }
 
-        let described = context.client.admin().describe_group(&self.name).await;
-        let group = described.map_err(|error| group_failure(&self.name, error))?;
-        let mut reset = confirmed_offsets(&self.planned, &group, self.live)?;
-        let message = format!(
+        let report = context.client.admin().group_report(&self.name).await;
+        let report = report.map_err(|error| group_failure(&self.name, error))?;
+        let group = report.description;
+        let (mut reset, further_repeats) =
+            self.confirmed_offsets(&group, report.last_reset.map(|reset| reset.at))?;
+        let mut message = format!(
             "Reset the offsets of {}.",
             counted((reset.offsets.len() + reset.forget.len()) as u64, "partition")
         );
-        let target = self.parse_target(time::now())?.0;
+        if further_repeats > 0 {
+            message += &format!(
+                " The group has advanced by {} since the dry run, and reads those again too.",
+                counted(further_repeats, "offset")
+            );
+        }
         if self.live {
-            let moves = self
-                .planned
-                .split('*')
-                .filter_map(decode_change)
-                .filter_map(|(_, from, to)| Some((from, to?)));
-            reset.is_skip = target.is_skip(moves);
             reset.is_partial_undo = self.is_partial_undo;
             let change = context.client.admin().reset_running_group(&self.name, &reset).await;
             let change = change.map_err(|error| group_failure(&self.name, error))?;
@@ -247,6 +253,41 @@ impl Change for ResetGroup {
 }
 
 impl ResetGroup {
+    /// Returns the reset of the dry run, unless the group has changed since. Also counts the repeats that the dry run has not shown.
+    fn confirmed_offsets(
+        &self,
+        group: &GroupDescription,
+        last_reset_at: Option<Timestamp>,
+    ) -> Result<(LiveReset, u64), Failure> {
+        if !group.members.is_empty() && !self.live {
+            return Err(away::not_empty_failure(group, "reset it"));
+        }
+        let mut reset = LiveReset::default();
+        let mut moves = Vec::new();
+        for text in self.planned.split('*') {
+            match decode_change(text)
+                .ok_or_else(|| changed_failure("the confirmation has no valid dry run"))?
+            {
+                (id, _, None) => _ = reset.forget.insert(id),
+                (id, from, Some(to)) => moves.push(ShownMove { id, from, to }),
+            }
+        }
+        reset.offsets = moves.iter().map(|shown| (shown.id, shown.to)).collect_map();
+        reset.is_skip =
+            self.parse_target(time::now())?.0.is_skip(moves.iter().map(|shown| (shown.from, shown.to)));
+
+        let shown = ShownReset {
+            moves,
+            last_reset_at: self.last_reset_at.map(Timestamp),
+            is_live: self.live,
+            is_skip: reset.is_skip,
+        };
+        match shown.find_change(group, last_reset_at) {
+            Some(change) => Err(changed_failure(change)),
+            None => Ok((reset, shown.count_further_repeats(group))),
+        }
+    }
+
     /// Returns the target with its flag and value on the command line. An age becomes a time, so the command stays the same reset.
     fn parse_target(&self, now: Timestamp) -> Result<(Target, &'static str, String), Failure> {
         let to = |position, value: String| Ok((Target::To(position), "--to", value));
@@ -339,25 +380,6 @@ fn decode_change(text: &str) -> Option<(TopicPartition, Option<Offset>, Option<O
     Some((id, parse(from)?, parse(to)?))
 }
 
-/// Returns the new offsets of the dry run, if the group still is as the dry run showed it. A running group keeps committing.
-fn confirmed_offsets(planned: &str, group: &GroupDescription, is_live: bool) -> Result<LiveReset, Failure> {
-    if !group.members.is_empty() && !is_live {
-        return Err(away::not_empty_failure(group, "reset it"));
-    }
-    let committed = group.offsets.iter().map(|offset| (offset.id, offset.offset)).collect_map();
-    let mut reset = LiveReset::default();
-    for text in planned.split('*') {
-        match decode_change(text).ok_or_else(|| changed_failure("the confirmation has no valid dry run"))? {
-            (id, _, None) => _ = reset.forget.insert(id),
-            (id, from, Some(to)) if is_live || committed.get(&id).copied() == from => {
-                _ = reset.offsets.insert(id, to)
-            }
-            _ => return Err(changed_failure("the group's committed offsets have changed since the dry run")),
-        }
-    }
-    Ok(reset)
-}
-
 fn changed_failure(cause: &str) -> Failure {
     Failure::failed(format!("nothing was reset: {cause}")).hint("close this dialog and repeat the dry run")
 }
@@ -412,7 +434,8 @@ mod tests {
                 offset: Offset(offset),
                 committed_at: Timestamp(0),
             }));
-            confirmed_offsets(planned, &group, false).ok().map(|reset| reset.offsets)
+            let form = ResetGroup { planned: planned.to_owned(), ..ResetGroup::default() };
+            form.confirmed_offsets(&group, None).ok().map(|(reset, _)| reset.offsets)
         };
         let shown = BTreeMap::from([(sample::id(0), Offset(3)), (sample::id(1), Offset(8))]);
         assert_eq!(confirm(&planned, &[(0, 10), (2, 99)]), Some(shown));

@@ -93,6 +93,8 @@ pub struct Matches {
     pub last: Option<SortKey>,
     /// Whether the read stopped early, so that `rows` may lack matches.
     pub is_partial: bool,
+    /// Whether an offset that was read had no record.
+    pub has_gaps: bool,
 }
 
 impl Matches {
@@ -117,6 +119,7 @@ impl<S: Source> MatchReader<'_, S> {
             all.rows.sort_by(|a, b| self.order.compare(&a.0, &b.0));
             all.rows.truncate(self.rows_max);
             all.bytes_read += one.bytes_read;
+            all.has_gaps |= one.has_gaps;
             all.undecoded.add(&one.undecoded);
             all.last = self.order.last(all.last, one.last);
         }
@@ -125,7 +128,10 @@ impl<S: Source> MatchReader<'_, S> {
 
     async fn read_range(&self, range: OffsetRange, matched: &AtomicU64) -> Result<Matches, Failure> {
         let (mut found, mut rows, mut time) = (Matches::default(), VecDeque::new(), self.time_min);
+        // `None` once the read has all its rows: the offsets after those are unread, and no gap.
+        let mut next_offset = Some(range.start);
         let read = self.source.read(range, |record, decoded| {
+            found.has_gaps |= next_offset.replace(record.offset.0 + 1) != Some(record.offset.0);
             time = time.map(|time| time.max(record.timestamp.0));
             let key = SortKey { time, partition: range.partition, offset: record.offset.0 };
             found.last = self.order.last(found.last, Some(key));
@@ -136,7 +142,10 @@ impl<S: Source> MatchReader<'_, S> {
                 found.is_partial |= matched.fetch_add(1, Relaxed) >= self.matches_max;
                 match self.order {
                     Order::NewestFirst => rows.push_front((key, Row::new(&record, &decoded))),
-                    Order::OldestFirst if rows.len() == self.rows_max => return ControlFlow::Break(()),
+                    Order::OldestFirst if rows.len() == self.rows_max => {
+                        next_offset = None;
+                        return ControlFlow::Break(());
+                    }
                     Order::OldestFirst => rows.push_back((key, Row::new(&record, &decoded))),
                 }
                 rows.truncate(self.rows_max);
@@ -144,6 +153,7 @@ impl<S: Source> MatchReader<'_, S> {
             if found.is_partial { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         });
         read.await?;
+        found.has_gaps |= next_offset.is_some_and(|next| next < range.end);
         Ok(Matches { rows: rows.into(), ..found })
     }
 }

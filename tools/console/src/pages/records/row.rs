@@ -32,7 +32,7 @@ pub struct Row {
     address: String,
     /// The partition and the offset.
     place: (u32, u64),
-    timestamp: Timestamp,
+    pub timestamp: Timestamp,
     key: Cell,
     value: Cell,
     value_bytes: Option<usize>,

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use maud::{Html, html};
-use quire_client::TopicDescription;
+use quire_client::{Timestamp, TopicDescription};
 use quire_command::failure::Failure;
 use quire_command::output::{counted, thousands};
 use quire_command::time;
@@ -36,6 +36,8 @@ struct SearchState {
     unreadable_batches: u64,
     /// Whether an offset that was read had no record.
     has_gaps: bool,
+    /// The earliest timestamp of a row (ms).
+    earliest: Option<i64>,
 }
 
 /// Sends the rows and the progress, and at the end a summary.
@@ -82,6 +84,8 @@ pub async fn run(
         || state.unreadable_batches > 0
         || (compares_content && state.undecoded.records > 0);
     let may_hide_records = !source.reading.is_uncommitted() && (state.has_gaps || !held.is_empty());
+    let has_late_rows =
+        state.earliest.zip(selection.start_time()).is_some_and(|(earliest, from)| Timestamp(earliest) < from);
     let status = html! {
         @if query.is_search() {
             p {
@@ -101,6 +105,12 @@ pub async fn run(
             @let kind = html! { @if selection.after.is_some() { "older " } @if may_hide_records { "committed " } "records" };
             @if covers_topic && held.is_empty() { p { "The topic has no " (kind) "." } }
             @else { p { "No " (kind) " can be read in " (scope) "." } }
+        }
+        @if has_late_rows {
+            p.notice {
+                "Some records are older than From, because they arrived late: From selects each partition's first record of that time, \
+                 and all records after it. To see only a range of time, give Until a time too."
+            }
         }
         @if state.has_gaps { (explain_gaps(query)) }
         (held.notice(name, &query.uncommitted_address(name)))
@@ -192,8 +202,7 @@ async fn send_rows(
         has_dropped_rows = matches.matched > matches.rows.len() as u64;
         state.advance(&matches);
         drop(slice);
-        state.has_gaps |=
-            source.indexed_key.is_none() && state.records_read.saturating_add(scan.unread_offsets()) < total;
+        state.has_gaps |= source.indexed_key.is_none() && matches.has_gaps;
         state.unreadable_batches = source.unreadable_batches.load(Relaxed);
         let cursor = serde_json::to_string(&*state).expect("the state has only numbers");
         drop(updates.send(Update::new("rows", matches.render_rows(source).await?).with_cursor(cursor)).await);
@@ -204,6 +213,7 @@ async fn send_rows(
 impl SearchState {
     fn advance(&mut self, matches: &Matches) {
         self.shown += matches.rows.len();
+        self.earliest = matches.rows.iter().map(|(_, row)| row.timestamp.0).chain(self.earliest).min();
         self.undecoded.add(&matches.undecoded);
         self.records_read = self.records_read.saturating_add(matches.records_read);
         // A full page ends at its last row, because the slice may have further matches.

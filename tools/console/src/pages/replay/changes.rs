@@ -1,19 +1,20 @@
 //! The change that replays a window into a topic.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
 use clap::ValueEnum;
 use maud::{Html, html};
 use quire_client::acl::{Operation, ResourceType};
-use quire_client::{Client, Position, Replay, Timestamp};
+use quire_client::{Client, Offset, PartitionIndex, Position, Replay, Timestamp};
 use quire_command::failure::Failure;
 use quire_command::interface::{Interface, REPLACE_NEWER_LABEL};
 use quire_command::offset_list::OffsetList;
 use quire_command::output::{counted, thousands};
 use quire_command::replay::copied::CopiedRecords;
 use quire_command::replay::copy::{Copy, CopyPartitioner, describe_copy_into_itself};
-use quire_command::replay::dry_run::DryRun;
+use quire_command::replay::dry_run::{DryRun, Scope};
 use quire_command::replay::newer_values::NewerValues;
 use quire_command::{advice, connect, partitioner, time};
 use quire_protocol::CollectBTree;
@@ -59,6 +60,9 @@ pub struct IntoTopic {
     /// The [`Opened::fingerprint`] of the preview.
     #[serde(default)]
     previewed: String,
+    /// The preview's upper bound for the number of records.
+    #[serde(default)]
+    records_max: Option<u64>,
 }
 
 pub fn into_topic_panel(context: &Context, selection: &Selection) -> Html {
@@ -150,29 +154,31 @@ impl Change for IntoTopic {
             true => self.search_start(client, replay.records_max()).await?.to_string(),
             false => String::new(),
         };
-        let copied = within_time_limit(self.copied_records(client)).await?.count_within(replay.ranges());
+        let copied = within_time_limit(self.copied_records(client)).await?;
         let searched = thousands(replay.records_max().saturating_add(SEARCHED_RECORDS_MIN));
+        let ranges = replay.ranges().to_vec();
+        let offsets = replay.records_max();
         drop(replay);
 
-        let (builder, speed) = (selection.builder(client), selection.pace.speed);
-        let (records, dry_run) = within_time_limit(async {
-            let extent = builder.extent().await?;
-            // The ends of the partitions show neither skipped silences, nor the span of timestamps that go back.
-            Ok(match selection.pace.gap_max().is_some() || extent.first > extent.last {
-                true => builder
-                    .rehearse()
-                    .await
-                    .map(|it| (it.records, DryRun::exact(&self.topic, speed, None, &it).summary()))?,
-                false => (extent.records_max, DryRun::estimated(&self.topic, speed, &extent).summary()),
-            })
-        })
-        .await?;
+        // A figure that takes too long is left out, because no estimate of it would be right.
+        let (dry_run, skipped) = tokio::join!(
+            tokio::time::timeout(DRY_RUN_TIMEOUT, dry_run(client, &selection, &ranges)),
+            tokio::time::timeout(DRY_RUN_TIMEOUT, count_skipped(client, &selection, &ranges, copied)),
+        );
+        let dry_run = dry_run.ok().transpose()?;
+        let skipped = skipped.ok().transpose()?;
+        let records = dry_run.as_ref().map_or(offsets, DryRun::records);
+        self.records_max = Some(records);
         let held = selection.held_back(context).await?;
         let has_key_state = NewerValues::of(client, &self.into, Interface::Console).await?.is_some();
         let effect = html! {
             (selection.held_back_notice(&held))
             @if has_deleted { p.notice.warning { (DELETED_RECORDS) } }
-            pre { (view::lines(dry_run.trim_end().as_bytes(), usize::MAX)) }
+            @if let Some(dry_run) = &dry_run {
+                pre { (view::lines(dry_run.summary().trim_end().as_bytes(), usize::MAX)) }
+            } @else {
+                p { "Counting the records of this window takes too long here. The command counts them with " code { "--dry-run" } "." }
+            }
             @if self.into == self.topic {
                 p.notice.warning { (view::text(&describe_copy_into_itself(&self.topic, records))) " in this window." }
             }
@@ -187,8 +193,10 @@ impl Change for IntoTopic {
             }
             @if !is_searched {
                 p.notice.warning { "The replay does not look for earlier copies, so a second run sends the records a second time." }
-            } @else if copied > 0 {
-                p.notice { "The destination has copies of " (counted(copied, "record")) " of this window. The replay skips them." }
+            } @else if let Some(skipped @ 1..) = skipped {
+                p.notice { "The destination has copies of " (counted(skipped, "record")) " of this window. The replay skips them." }
+            } @else if skipped.is_none() {
+                p.notice { "The destination has copies from this topic. The replay skips the records that have one." }
             } @else {
                 p.muted { "The newest " (searched) " records of each partition of the destination have no copy from this window." }
             }
@@ -215,20 +223,61 @@ impl Change for IntoTopic {
     }
 
     async fn apply(self, context: &Arc<Context>) -> Result<Outcome, Failure> {
-        let copy = self.start_copy(&context.client).await?;
+        let mut copy = self.start_copy(&context.client).await?;
         let copied = self.copied_records(&context.client).await?;
+        copy.continue_search(&copied);
         let newer = match self.overwrite_keys {
             true => None,
             false => NewerValues::of(&context.client, &self.into, Interface::Console).await?.map(Box::new),
         };
         let title = format!("Replay {} into {}", self.topic, self.into);
         let selection = self.selection()?;
-        let destination =
-            Destination { copy: Box::new(copy), copied: Box::new(copied), newer, window: selection.window };
+        let destination = Destination {
+            copy: Box::new(copy),
+            copied: Box::new(copied),
+            newer,
+            window: selection.window,
+            records_max: self.records_max,
+        };
         let replay =
             open_same(&context.client, &[&self.topic, &self.into], &selection, &self.previewed).await?;
         start_job(context, title, selection, replay, destination, move |command| self.add_options(command))
     }
+}
+
+/// Estimates the replay if the ends of the partitions describe it, and else reads its records.
+async fn dry_run<'a>(
+    client: &Client,
+    selection: &'a Selection,
+    ranges: &[(PartitionIndex, Range<Offset>)],
+) -> Result<DryRun<'a>, Failure> {
+    let Selection { topic, window, pace, reading } = selection;
+    let builder = selection.builder(client);
+    // Offsets do not show skipped silences.
+    if pace.gap_max().is_none() {
+        let times = window.times();
+        let scope = Scope { topic, ranges, times, selected_times: times, isolation: reading.isolation() };
+        let extent = builder.extent().await?;
+        if scope.is_described_by(client, &extent).await? {
+            return Ok(DryRun::estimated(topic, pace.speed, &extent));
+        }
+    }
+    Ok(DryRun::exact(topic, pace.speed, None, &builder.rehearse().await?))
+}
+
+/// Counts the records that the replay skips, by the same decisions as the replay.
+async fn count_skipped(
+    client: &Client,
+    selection: &Selection,
+    ranges: &[(PartitionIndex, Range<Offset>)],
+    mut copied: CopiedRecords,
+) -> Result<u64, Failure> {
+    if !copied.may_cover(ranges) {
+        return Ok(0);
+    }
+    let mut skipped = 0;
+    selection.read_all(client, |record| skipped += u64::from(copied.should_skip(record))).await?;
+    Ok(skipped)
 }
 
 fn window_fields(selection: &Selection) -> Html {

@@ -24,6 +24,8 @@ pub struct Destination {
     pub copied: Box<CopiedRecords>,
     pub newer: Option<Box<NewerValues>>,
     pub window: Window,
+    /// The count of the preview. The replay knows only its offsets, which include records of other times.
+    pub records_max: Option<u64>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -41,7 +43,7 @@ pub async fn run(
 ) -> Result<String, Failure> {
     let mut unreadable = 0;
     let ending = send_all(job, &mut replay, &mut destination, &mut unreadable).await;
-    let Destination { mut copy, copied, newer, window } = destination;
+    let Destination { mut copy, copied, newer, window, .. } = destination;
     let finished = copy.finish().await;
     job.report(String::new(), None);
     let mut summary = format!("{}.", copy.summary());
@@ -61,6 +63,7 @@ pub async fn run(
     let mut problems = Vec::from_iter(incomplete.and_then(|newer| newer.describe_left_out()));
     problems
         .extend((unreadable > 0).then(|| format!("unreadable batches skipped: {}", thousands(unreadable))));
+    problems.extend(copy.describe_repeats());
     if problems.is_empty() {
         Ok(summary)
     } else {
@@ -74,9 +77,9 @@ async fn send_all(
     destination: &mut Destination,
     unreadable: &mut u64,
 ) -> Result<Ending, Failure> {
-    let Destination { copy, copied, newer, window } = destination;
+    let Destination { copy, copied, newer, window, records_max } = destination;
     let control = replay.control();
-    let records_max = replay.records_max();
+    let records_max = records_max.unwrap_or(replay.records_max());
     let mut clock = window.from;
     let mut reports = interval(REPORT_INTERVAL);
     loop {

@@ -43,10 +43,14 @@ pub async fn histogram(
             }
         }));
     }
-    let bars = timeline::count_bars(&context.client, &selection, &size.partitions).await?;
+    let Some(bars) = timeline::count_bars(&context.client, &selection, &size).await? else {
+        return Ok(Fragment(html! {
+            p.empty-window { "The timestamps here are out of order, and counting the records takes too long. The replay still plays them." }
+        }));
+    };
     Ok(Fragment(html! {
         (timeline::histogram(&selection, &bars))
-        p.total { "at most " (counted(size.records, "record")) " in all" }
+        p.total { @if !bars.is_exact { "at most " } (counted(bars.records, "record")) " in all" }
     }))
 }
 
@@ -73,7 +77,7 @@ pub async fn extent(
         ));
     };
     let isolation = selection.reading.isolation();
-    let [earliest, latest] = span::widen(
+    let widened = span::widen(
         &context.client,
         &selection.topic,
         &partitions,
@@ -81,13 +85,15 @@ pub async fn extent(
         isolation,
         [first, last],
     )
-    .await?
-    .unwrap_or([Timestamp(0), last.max(time::now())]);
+    .await?;
+    let [earliest, latest] = widened.unwrap_or([Timestamp(0), last.max(time::now())]);
+    let is_span = widened.is_some_and(|widened| span::is_unchanged([first, last], widened));
     let link = |window| selection.with_window(window).address("/replay", None);
     Ok(Fragment(html! {
         "The topic has at most " (counted(records_max, "record")) (limit)
-        @if first.0 >= 0 { ", from " (view::timestamp(first)) }
-        @if last.0 >= 0 { (if first.0 >= 0 { " to " } else { ", up to " }) (view::timestamp(last)) " UTC" } ". "
+        @if is_span && first.0 >= 0 { ", from " (view::timestamp(first)) }
+        @if is_span && last.0 >= 0 { (if first.0 >= 0 { " to " } else { ", up to " }) (view::timestamp(last)) " UTC" } ". "
+        @if widened.is_some() && !is_span { "Its timestamps are out of order. " }
         @if first.0 < 0 { "Its first records have no timestamp, or one before 1970, and are in no window. " }
         a href=(link(Window::new(first.0, selection.window.length_ms()))) { "First" } " · "
         a href=(link(Window::ending_with(last, selection.window.length_ms()))) { "Last" } " · "

@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use maud::{Html, html};
-use quire_client::{Client, Position, Replay, ReplayBuilder, Speed, TimeRange, Timestamp};
+use quire_client::{
+    Client, ConsumeError, ConsumedRecord, Position, Replay, ReplayBuilder, Speed, TimeRange, Timestamp,
+};
 use quire_command::failure::Failure;
 use quire_command::replay::speed::{parse_speed, show_speed, speed_factor};
 use quire_command::time;
@@ -229,6 +231,23 @@ impl Selection {
             .isolation_level(self.reading.isolation());
         let builder = builder.from(Position::Timestamp(from)).until(Position::Timestamp(until));
         self.pace.gap_max().into_iter().fold(builder, ReplayBuilder::max_gap)
+    }
+
+    /// Visits the records of the window without pauses. Like a replay, it passes over unreadable batches.
+    pub async fn read_all(
+        &self,
+        client: &Client,
+        mut visit: impl FnMut(&ConsumedRecord),
+    ) -> Result<(), Failure> {
+        let (mut replay, _) = open(self.builder(client).speed(Speed::FlatOut)).await?;
+        while let Some(record) = replay.next().await {
+            tokio::task::coop::consume_budget().await;
+            match record {
+                Err(ConsumeError::UnreadableBatch { .. }) => {}
+                record => visit(&record?),
+            }
+        }
+        Ok(())
     }
 
     /// Returns a builder that skips most records before `clock`, and none whose play time is `clock` or later.

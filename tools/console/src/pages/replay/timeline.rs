@@ -1,10 +1,15 @@
-//! Counts the records of a window from lookups by time, without reading them, and draws the counts.
+//! Counts the records of a window from lookups by time, and draws the counts. Only a window with late records is read.
 
+use std::ops::Range;
+use std::time::Duration;
+
+use futures_util::future::try_join_all;
 use maud::{Html, html};
-use quire_client::{Client, PartitionIndex, PartitionOffset, Position, Timestamp};
+use quire_client::{Client, Offset, PartitionIndex, Position, TimeRange, Timestamp};
 use quire_command::connect;
 use quire_command::failure::Failure;
 use quire_command::output::counted;
+use quire_command::replay::span;
 use quire_command::time;
 
 use super::cursor::Cursor;
@@ -13,6 +18,9 @@ use super::selection::{Selection, Window};
 const BARS_MAX: usize = 60;
 /// The lookups for the bars. A window with records in many partitions has fewer bars.
 const LOOKUPS_MAX: usize = 12_000;
+/// Producers' clocks differ, so neighbouring bars may share up to one in so many offsets.
+const SHARED_OFFSETS_RATIO: u64 = 50;
+const READ_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// The size of a window. Counts are differences of offsets, which include markers, aborted records, records of other times and
 /// the gaps of compaction.
@@ -20,10 +28,19 @@ pub struct WindowSize {
     pub records: u64,
     /// The partitions that have records in the window.
     pub partitions: Vec<PartitionIndex>,
+    ranges: Vec<(PartitionIndex, Range<Offset>)>,
+}
+
+/// The records of a window over time.
+pub struct Bars {
+    bars: Vec<Bar>,
+    pub records: u64,
+    /// Whether the counts are of records, and not of offsets.
+    pub is_exact: bool,
 }
 
 /// A part of a window with its number of records.
-pub struct Bar {
+struct Bar {
     from: Timestamp,
     records: u64,
 }
@@ -40,10 +57,11 @@ pub async fn measure(client: &Client, selection: &Selection, window: Window) -> 
         .admin()
         .list_time_range(&selection.topic, all, window.times(), selection.reading.isolation())
         .await?;
-    let mut size = WindowSize { records: 0, partitions: Vec::new() };
+    let mut size = WindowSize { records: 0, partitions: Vec::new(), ranges: Vec::new() };
     for range in ranges.iter().filter(|range| !range.offsets.is_empty()) {
         size.records += range.offsets.end.since(range.offsets.start);
         size.partitions.push(range.partition);
+        size.ranges.push((range.partition, range.offsets.clone()));
     }
     Ok(size)
 }
@@ -51,58 +69,67 @@ pub async fn measure(client: &Client, selection: &Selection, window: Window) -> 
 /// Returns the timestamp of the first record after the window.
 pub async fn next_time(client: &Client, selection: &Selection) -> Result<Option<Timestamp>, Failure> {
     let all = partitions(client, &selection.topic).await?;
-    let found = look_up(client, selection, &all, &[selection.window.until]).await?;
+    let positions =
+        Vec::from_iter(all.into_iter().map(|it| (it, Position::Timestamp(selection.window.until))));
+    let found =
+        client.admin().list_offsets_with(&selection.topic, positions, selection.reading.isolation()).await?;
     Ok(found.iter().filter_map(|first| first.timestamp).min())
 }
 
-/// A late record counts in the bar of its neighbours, so the bars are exact only where timestamps rise.
+/// Returns `None` if the window has late records, and is too large to read.
 pub async fn count_bars(
     client: &Client,
     selection: &Selection,
-    partitions: &[PartitionIndex],
-) -> Result<Vec<Bar>, Failure> {
+    size: &WindowSize,
+) -> Result<Option<Bars>, Failure> {
     let window = selection.window;
-    let count = ((LOOKUPS_MAX / partitions.len().max(1)).clamp(1, BARS_MAX) as i64).min(window.length_ms());
+    let count =
+        ((LOOKUPS_MAX / size.partitions.len().max(1)).clamp(1, BARS_MAX) as i64).min(window.length_ms());
     let times: Vec<_> =
         (0..=count).map(|index| Timestamp(window.from.0 + window.length_ms() * index / count)).collect();
     let mut bars: Vec<_> = times.windows(2).map(|ends| Bar { from: ends[0], records: 0 }).collect();
-    for offsets in look_up(client, selection, partitions, &times).await?.chunks_exact(times.len()) {
-        bars.iter_mut().zip(offsets.windows(2)).for_each(|(bar, ends)| bar.records += count_between(ends));
+
+    let isolation = selection.reading.isolation();
+    if !span::has_other_times(client, &selection.topic, &size.ranges, window.times(), isolation).await? {
+        let admin = client.admin();
+        let mut lookups = Vec::new();
+        for ends in times.windows(2) {
+            let times = TimeRange { from: Some(ends[0]), until: Some(ends[1]) };
+            lookups.push(admin.list_time_range(&selection.topic, size.partitions.clone(), times, isolation));
+        }
+        let found = try_join_all(lookups).await?;
+        let counts =
+            found.iter().map(|ranges| ranges.iter().map(|it| it.offsets.end.since(it.offsets.start)).sum());
+        let counts: Vec<u64> = counts.collect();
+        // The offsets of two bars overlap only where timestamps go back.
+        if counts.iter().sum::<u64>() <= size.records + size.records / SHARED_OFFSETS_RATIO {
+            bars.iter_mut().zip(counts).for_each(|(bar, records)| bar.records = records);
+            return Ok(Some(Bars { bars, records: size.records, is_exact: false }));
+        }
     }
-    Ok(bars)
+
+    let read = selection.read_all(client, |record| {
+        let index = bars.partition_point(|bar| bar.from <= record.timestamp).saturating_sub(1);
+        bars[index].records += 1;
+    });
+    let Ok(read) = tokio::time::timeout(READ_TIME_MAX, read).await else { return Ok(None) };
+    read?;
+    Ok(Some(Bars { records: bars.iter().map(|bar| bar.records).sum(), bars, is_exact: true }))
 }
 
 /// Draws the bars. Each links to its moment; by keyboard, the field "From" does the same.
-pub fn histogram(selection: &Selection, bars: &[Bar]) -> Html {
+pub fn histogram(selection: &Selection, Bars { bars, is_exact, .. }: &Bars) -> Html {
     let highest = bars.iter().map(|bar| bar.records).fold(1, u64::max);
     html! {
         svg.histogram viewBox={ "0 0 " (bars.len()) " 100" } preserveAspectRatio="none" aria-hidden="true" {
             @for (index, bar) in bars.iter().enumerate() {
                 @let height = if bar.records == 0 { 0 } else { 4 + 90 * bar.records / highest };
                 a href=(selection.address("/replay", Some(Cursor::before(bar.from)))) tabindex="-1" {
-                    title { (time::show(bar.from)) ": " @if bar.records > 0 { "about " } (counted(bar.records, "record")) }
+                    title { (time::show(bar.from)) ": " @if bar.records > 0 && !is_exact { "about " } (counted(bar.records, "record")) }
                     rect.column x=(index) width="1" height="100" {}
                     rect.bar x={ (index) ".08" } y=(100 - height) width="0.84" height=(height) {}
                 }
             }
         }
     }
-}
-
-/// Returns the offset of each time, partition by partition.
-async fn look_up(
-    client: &Client,
-    selection: &Selection,
-    partitions: &[PartitionIndex],
-    times: &[Timestamp],
-) -> Result<Vec<PartitionOffset>, Failure> {
-    let positions: Vec<_> = partitions
-        .iter()
-        .flat_map(|partition| times.iter().map(|time| (*partition, Position::Timestamp(*time))))
-        .collect();
-    Ok(client.admin().list_offsets_with(&selection.topic, positions, selection.reading.isolation()).await?)
-}
-
-fn count_between(ends: &[PartitionOffset]) -> u64 {
-    ends[1].offset.0.saturating_sub(ends[0].offset.0)
 }

@@ -1,0 +1,138 @@
+//! A copy happens once, and a preview shows what the run will do.
+
+use std::io::{BufRead, BufReader};
+
+use quire_test_support::block_until;
+
+use crate::dev_console::{Browser, assert_responds, read_all};
+use crate::support::{Dev, error_text, words};
+use crate::terminal::Terminal;
+
+/// 2013-06-13T00:00Z.
+const START_MS: i64 = 1_371_081_600_000;
+const SECOND_HOUR: &str = "topic=t&from=2013-06-13T01:00Z&length=1h";
+
+/// Returns a broker whose topic `t` has a record for each of these seconds. Every third record has no key.
+fn dev_with_seconds(seconds: impl Iterator<Item = i64>) -> Dev {
+    let dev = Dev::with_partitions("t", "1");
+    dev.create_topic("copy", "3");
+    let lines = seconds.enumerate().map(|(index, second)| {
+        let key = (index % 3 > 0).then(|| format!("k{index}"));
+        let line = serde_json::json!({ "key": key, "value": index.to_string(), "timestamp": START_MS + second * 1000 });
+        format!("{line}\n")
+    });
+    dev.home.run_with_stdin(&words("produce t -i ndjson"), String::from_iter(lines));
+    dev
+}
+
+/// Each minute of three hours has one record, and the minutes are shuffled.
+fn dev_with_late_records() -> Dev {
+    dev_with_seconds((0..180).map(|index| index * 77 % 180 * 60))
+}
+
+fn count_copies(dev: &Dev) -> usize {
+    dev.home.stdout(&words("consume copy")).lines().count()
+}
+
+fn preview(browser: &Browser, change: &str, form: &str) -> String {
+    read_all(browser.send("POST", &format!("/changes/{change}"), form))
+}
+
+fn form_in(preview: &str) -> String {
+    let (_, rest) = preview.split_once(r#"name="form" value=""#).unwrap_or_else(|| panic!("{preview}"));
+    rest.split('"').next().expect("a value").replace("&amp;", "&").replace('%', "%25").replace('+', "%2B")
+}
+
+#[test]
+fn a_replay_skips_the_records_that_another_one_copies_meanwhile() {
+    let dev = dev_with_seconds((0..30).map(|index| index / 10 * 2));
+    let slow = dev.home.spawn(&words("replay t --into copy --partitioner murmur2 --skip-copied 0=0"));
+    block_until("the slow replay has begun", || count_copies(&dev) > 0);
+    dev.home.stdout(&words("replay t --into copy --partitioner murmur2 --skip-copied 0=0 --flat-out"));
+
+    let ended = slow.end();
+    assert!(ended.status.success(), "{}", error_text(&ended));
+    assert_eq!(count_copies(&dev), 30);
+}
+
+#[test]
+fn replays_that_start_together_copy_each_record_once() {
+    let dev = dev_with_seconds(0..20_000);
+    let line = words("replay t --into copy --partitioner murmur2 --skip-copied 0=0 --flat-out");
+    for replay in [(); 3].map(|()| dev.home.spawn(&line)) {
+        let ended = replay.end();
+        assert!(ended.status.success(), "{}", error_text(&ended));
+    }
+    assert_eq!(count_copies(&dev), 20_000);
+}
+
+#[test]
+fn the_console_skips_the_copies_of_a_later_replay() {
+    let dev = dev_with_seconds([0, 2, 2, 2].into_iter());
+    let browser = Browser::sign_in(&dev);
+    let shown = preview(
+        &browser,
+        "replay-into-topic",
+        "topic=t&from=2013-06-13&speed=1&into=copy&partitioner=murmur2",
+    );
+    assert_responds(browser.confirm("replay-into-topic", &form_in(&shown)), "/jobs/1");
+    dev.home.stdout(&words("replay t --into copy --partitioner murmur2 --skip-copied 0=0 --flat-out"));
+
+    block_until("the job is done", || read_all(browser.send("GET", "/jobs/1", "")).contains(">done<"));
+    assert_eq!(count_copies(&dev), 4);
+}
+
+#[test]
+fn previews_of_late_records_have_exact_figures() {
+    let dev = dev_with_late_records();
+    let browser = Browser::sign_in(&dev);
+    let figures = "t   60 records   2013-06-13T01:00:00Z to 2013-06-13T01:59:00Z";
+    let hour = "replay t --from 2013-06-13T01:00Z --until 2013-06-13T02:00Z --flat-out";
+    let dry_run = dev.home.stdout(&words(&format!("{hour} --dry-run")));
+    assert!(dry_run.starts_with(figures), "{dry_run}");
+
+    dev.home.stdout(&words(&format!("{hour} --into copy")));
+    let shown = preview(&browser, "replay-into-topic", &format!("{SECOND_HOUR}&speed=flat-out&into=copy"));
+    assert!(shown.contains(figures) && shown.contains("has copies of 60 records"), "{shown}");
+    let shown = preview(
+        &browser,
+        "replay-into-topic",
+        "topic=t&from=2013-06-13T02:00Z&length=1h&speed=flat-out&into=copy",
+    );
+    assert!(shown.contains("have no copy from this window"), "{shown}");
+
+    let chart = read_all(browser.send("GET", &format!("/replay/histogram?{SECOND_HOUR}"), ""));
+    assert!(chart.contains(">60 records in all") && chart.matches(": 1 record<").count() == 60, "{chart}");
+    assert_responds(
+        browser.send("GET", &format!("/replay/extent?{SECOND_HOUR}"), ""),
+        "180 records. Its timestamps are out of order.",
+    );
+}
+
+#[test]
+fn a_search_with_only_a_start_explains_late_records_and_finds_no_gaps() {
+    let dev = dev_with_late_records();
+    let events = Browser::sign_in(&dev).send("GET", "/topics/t/records/events?from=2013-06-13T01:00Z", "");
+    let status = BufReader::new(events).lines().map_while(Result::ok).find(|line| line.contains("Found "));
+    let status = status.expect("the search ends");
+    assert!(status.contains("older than From") && !status.contains("have no row"), "{status}");
+}
+
+#[test]
+fn a_live_reset_is_refused_if_the_group_was_moved_after_its_dry_run() {
+    let dev = dev_with_seconds(0..100);
+    let reset_to =
+        |offset: u32| dev.home.stdout(&words(&format!("group reset g --topic t --to {offset} --yes")));
+    let browser = Browser::sign_in(&dev);
+    reset_to(50);
+    let shown = preview(&browser, "reset-group", "name=g&to=offset&offset=40&live=true");
+    reset_to(60);
+    assert_responds(browser.confirm("reset-group", &form_in(&shown)), "nothing was reset");
+
+    let mut terminal = Terminal::start(&dev.home, &words("group reset g --to 40 --live"));
+    terminal.wait_for_text("move 1 partition of group g?");
+    reset_to(10);
+    terminal.press(b"y\n");
+    terminal.wait_for_text("nothing changed: the group's committed offsets have changed");
+    assert_eq!(dev.home.json(&words("group describe g --json"))[0]["partitions"][0]["committed"], 10);
+}
