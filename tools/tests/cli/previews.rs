@@ -67,6 +67,20 @@ fn replays_that_start_together_copy_each_record_once() {
 }
 
 #[test]
+fn another_producer_does_not_hold_a_replay_up() {
+    let dev = dev_with_seconds(0..20_000);
+    dev.create_topic("other", "1");
+    dev.home.run_with_stdin(&words("produce other"), "other\n".repeat(200_000));
+    let other = dev.home.spawn(&words("replay other --into copy --partitioner keep --rate 1000"));
+    block_until("the other producer has begun", || count_copies(&dev) > 0);
+
+    dev.home.stdout(&words("replay t --into copy --partitioner murmur2 --skip-copied 0=0 --flat-out"));
+    drop(other);
+    let values = dev.home.stdout(&words("consume copy"));
+    assert_eq!(values.lines().filter(|value| *value != "other").count(), 20_000);
+}
+
+#[test]
 fn the_console_skips_the_copies_of_a_later_replay() {
     let dev = dev_with_seconds([0, 2, 2, 2].into_iter());
     let browser = Browser::sign_in(&dev);
