@@ -1,5 +1,6 @@
 //! The runtime of a `quire` subcommand: [`flags`] that several commands take, the [`choice`] of a profile, connections, signals,
-//! terminal [`output`], and a [`failure`] with its exit code. This crate defines no command.
+//! terminal [`output`], and a [`failure`] with its exit code. [`input_source`] and [`record_input`] read the records of a user's
+//! file. This crate defines no command.
 //!
 //! It also holds the explanations and plans that the command line and the console share: [`cluster`], [`topic`], [`group`],
 //! [`record`], [`schema`], [`replay`], [`letters`], [`mirror`], [`transaction`] and [`audit`]. [`needs`] says who still needs the records
@@ -18,6 +19,7 @@ pub mod failure;
 pub mod flags;
 pub mod group;
 pub mod input_kind;
+pub mod input_source;
 pub mod interface;
 pub mod letters;
 pub mod local;
@@ -33,6 +35,7 @@ pub mod progress;
 pub mod random;
 pub mod record;
 pub mod record_format;
+pub mod record_input;
 pub mod replay;
 pub mod retry;
 pub mod sample;

@@ -4,10 +4,8 @@
 pub mod audit;
 pub mod consume;
 pub mod get;
-pub(crate) mod input_source;
 pub mod log;
 pub(crate) mod obstacles;
 pub mod produce;
-pub mod record_input;
 pub mod replay;
 pub(crate) mod stdout_buffer;

@@ -121,8 +121,8 @@ impl ExpectedTotals {
 
 #[cfg(test)]
 mod tests {
+    use quire_command::record_input::{LineFormat, RecordInput};
     use quire_command::{sample, time};
-    use quire_records::record_input::{LineFormat, RecordInput};
 
     use super::*;
 

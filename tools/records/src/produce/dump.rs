@@ -7,7 +7,7 @@ use quire_command::output;
 use quire_command::replay::newer_values::NewerValues;
 
 use super::{Input, ProduceArgs, once};
-use crate::record_input::InputRecord;
+use quire_command::record_input::InputRecord;
 
 /// The default leaves out no record.
 #[derive(Default)]

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use quire_client::KeyHash;
 use quire_protocol::limits;
 
-use crate::record_input::InputRecord;
+use quire_command::record_input::InputRecord;
 
 /// If all keys are in partition 0, fewer than this many can fit a hash by chance, although their topic had one partition.
 const TELLING_KEYS: usize = 64;

@@ -11,7 +11,7 @@ use quire_command::schema::{Encoder, RecordPart};
 use quire_protocol::batch::Header;
 
 use super::{Input, ProduceArgs};
-use crate::record_input::{InputError, InputRecord};
+use quire_command::record_input::{InputError, InputRecord};
 
 pub(super) struct RecordEncoder {
     encoders: Vec<PartEncoder>,

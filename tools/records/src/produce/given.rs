@@ -5,7 +5,7 @@ use clap::Args;
 use quire_command::flags::HeaderArg;
 use quire_protocol::batch::{Header, Record};
 
-use crate::record_input::InputRecord;
+use quire_command::record_input::InputRecord;
 
 /// The key and the headers of every record, unless its line has others.
 #[derive(Debug, Clone, Default, Args)]

@@ -46,9 +46,9 @@ use quire_command::time;
 use quire_protocol::limits;
 use serde::Serialize;
 
-use crate::input_source::InputSource;
 use crate::obstacles;
-use crate::record_input::{CsvArgs, CsvInput, InputError, InputRecord, LineFormat, RecordInput};
+use quire_command::input_source::InputSource;
+use quire_command::record_input::{CsvArgs, CsvInput, InputError, InputRecord, LineFormat, RecordInput};
 
 use conditional::ConditionArgs;
 use doubling::Doubling;

@@ -8,7 +8,7 @@ use quire_command::partitioner;
 
 use super::dump_layout::{Choice, Destination, DumpLayout};
 use super::{Input, ProduceArgs};
-use crate::record_input::InputRecord;
+use quire_command::record_input::InputRecord;
 
 pub(super) struct KeyPlacement {
     /// `None` if no known hash fits the topic's keys.

@@ -13,7 +13,7 @@ use quire_protocol::sync::lock;
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
-use crate::record_input::{InputError, InputRecord};
+use quire_command::record_input::{InputError, InputRecord};
 
 const CHUNK_RECORDS_MAX: usize = 512;
 const CHUNK_BYTES_MAX: usize = 256 * 1024;
@@ -171,7 +171,7 @@ mod tests {
     use std::io::{BufReader, Cursor, Write};
 
     use super::*;
-    use crate::record_input::{LineFormat, RecordInput};
+    use quire_command::record_input::{LineFormat, RecordInput};
 
     fn read_keyed_lines(input: impl Read + Send + 'static) -> ReadAhead {
         let format = LineFormat::Lines { key_separator: Some(":".into()) };

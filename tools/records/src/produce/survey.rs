@@ -9,8 +9,8 @@ use tokio::time::{Instant, timeout_at};
 use super::ProduceArgs;
 use super::dump_layout::DumpLayout;
 use super::read_ahead::ReadAhead;
-use crate::input_source::InputSource;
-use crate::record_input::{LineFormat, RecordInput};
+use quire_command::input_source::InputSource;
+use quire_command::record_input::{LineFormat, RecordInput};
 
 /// A pipe may never end, so its first records wait only this long. The load checks each later record before it writes it.
 const PIPE_WAIT_MAX: Duration = Duration::from_secs(2);

@@ -1,4 +1,4 @@
-//! Opens the input of `quire produce`: standard input or a file, plain, gzip or zstd.
+//! Opens the input of `quire produce` and `quire bench --values`: standard input or a file, plain, gzip or zstd.
 //!
 //! The first bytes determine the compression, so pipes work like files; a contradicting file extension is an
 //! error. Progress counts compressed bytes, to match the file's length.
@@ -9,9 +9,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use quire_command::advice;
-use quire_command::failure::Failure;
-use quire_command::input_kind::{Invocation, NonTextFormat};
+use crate::advice;
+use crate::failure::Failure;
+use crate::input_kind::{Invocation, NonTextFormat};
 
 const BUFFER_BYTES: usize = 256 * 1024;
 const GZIP_MAGIC: &[u8] = &[0x1f, 0x8b];

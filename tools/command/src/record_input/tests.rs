@@ -192,7 +192,7 @@ fn overlong_line_is_rejected() {
 #[test]
 fn values_that_were_written_as_json_are_read_back_as_they_were() {
     for value in ["null", "\"text\"", "text", "{\"a\": 1}", "1.50", "true", "[null]", " null "] {
-        let shown = quire_command::record_format::RecordView {
+        let shown = crate::record_format::RecordView {
             topic: "t",
             partition: 0,
             offset: 0,
@@ -203,7 +203,7 @@ fn values_that_were_written_as_json_are_read_back_as_they_were() {
             decoded: None,
         };
         let mut line = Vec::new();
-        quire_command::record_format::write_json(&shown, true, &mut line).expect("in-memory write");
+        crate::record_format::write_json(&shown, true, &mut line).expect("in-memory write");
         let record = parse_one(std::str::from_utf8(&line).expect("text")).expect("valid");
         assert_eq!(record.value, bytes(value));
     }
@@ -225,12 +225,12 @@ proptest! {
         parse in any::<bool>(),
     ) {
         let headers = vec![Header { key: name, value: value.clone().map(Bytes::from) }];
-        let shown = quire_command::record_format::RecordView {
+        let shown = crate::record_format::RecordView {
             topic: "t", partition: 3, offset: 9, timestamp: 77,
             key: key.as_deref(), value: value.as_deref(), headers: &headers, decoded: None,
         };
         let mut line = Vec::new();
-        quire_command::record_format::write_json(&shown, parse, &mut line).expect("in-memory write");
+        crate::record_format::write_json(&shown, parse, &mut line).expect("in-memory write");
         let record = parse_one(std::str::from_utf8(&line).expect("text")).expect("valid");
         prop_assert_eq!(record.key, key.map(Bytes::from));
         prop_assert_eq!(record.value, value.map(Bytes::from));

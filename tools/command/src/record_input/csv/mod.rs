@@ -1,7 +1,7 @@
 //! Turns CSV with a header into records. A row becomes a JSON object of strings, because guessed types would change `007` or `1.10`.
 
 mod rows;
-use quire_command::input_kind::{Invocation, SAVE_AS_CSV_HINT};
+use crate::input_kind::{Invocation, SAVE_AS_CSV_HINT};
 
 #[cfg(test)]
 mod tests;
@@ -9,9 +9,9 @@ mod tests;
 use std::collections::HashSet;
 use std::io::BufRead;
 
+use crate::output::counted;
 use bytes::Bytes;
 use clap::Args;
-use quire_command::output::counted;
 use quire_protocol::batch::Record;
 use serde::Serializer;
 

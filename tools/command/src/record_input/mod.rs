@@ -7,13 +7,13 @@ mod outline;
 
 use std::io::{BufRead, ErrorKind};
 
+use crate::input_kind::Invocation;
+use crate::output::{one_line, thousands};
+use crate::schema::RecordPart;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
 use quire_client::moment;
-use quire_command::input_kind::Invocation;
-use quire_command::output::{one_line, thousands};
-use quire_command::schema::RecordPart;
 use quire_protocol::Timestamp;
 use quire_protocol::batch::{Header, Record};
 use quire_protocol::limits;
