@@ -46,6 +46,13 @@ pub struct ResponseLimits {
     pub has_batches: bool,
 }
 
+/// The event that has ended [`Client::advance`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Progress {
+    RequestWritten,
+    ResponseBegan,
+}
+
 impl ResponseLimits {
     pub const DEFAULT: ResponseLimits = ResponseLimits {
         wait: Duration::ZERO,
@@ -141,13 +148,22 @@ impl Client {
         Ok(responses)
     }
 
-    /// Sends a request without waiting for earlier responses. [`Client::next_response`] returns the responses in order. They must be
-    /// small, because nothing reads them while this writes.
+    /// Queues a request without waiting for earlier responses. [`Client::advance`] writes it, and [`Client::next_response`] returns
+    /// the responses in order. It fails while [`Client::is_writing`].
     pub async fn submit<Q: Call>(&mut self, request: &Q, version: i16) -> Result<(), ClientError> {
+        if self.is_writing() {
+            return Err(ClientError::Unfinished);
+        }
         if self.received == self.sent {
             self.wait_until_ready().await?;
         }
-        self.send(std::slice::from_ref(request), version).await
+        self.stream.queued = Some(self.encode(std::slice::from_ref(request), version)?.into());
+        Ok(())
+    }
+
+    /// Whether the socket has yet to take a part of the last request of [`Client::submit`].
+    pub fn is_writing(&self) -> bool {
+        self.stream.queued.is_some()
     }
 
     /// Sends a request that gets no response, such as a Produce request with `acks=0`.
@@ -158,9 +174,10 @@ impl Client {
         Ok(())
     }
 
-    /// Waits without a deadline until a response begins to arrive. Cancel safe.
-    pub async fn wait_for_response(&mut self) -> Result<(), ClientError> {
-        self.stream.wait_for_length().await
+    /// Writes the submitted request until the socket has taken it, or a response begins to arrive. A broker that is busy or throttles
+    /// stops reading, and its earlier responses must not wait for that. It has no deadline. Cancel safe.
+    pub async fn advance(&mut self) -> Result<Progress, ClientError> {
+        self.stream.advance().await
     }
 
     /// Reads the response to the oldest request of [`Client::submit`].
@@ -186,7 +203,7 @@ impl Client {
     }
 
     async fn wait_until_ready(&mut self) -> Result<(), ClientError> {
-        if self.received != self.sent || self.stream.stage == Stage::Login {
+        if self.received != self.sent || self.is_writing() || self.stream.stage == Stage::Login {
             return Err(ClientError::Unfinished);
         }
         // Even an expired timer waits for the next tick.
@@ -208,6 +225,12 @@ impl Client {
 
     /// Sends the first request, and as many more as fit [`PIPELINE_BYTES`].
     async fn send<Q: Call>(&mut self, requests: &[Q], version: i16) -> Result<(), ClientError> {
+        let bytes = self.encode(requests, version)?;
+        self.stream.write(&bytes).await
+    }
+
+    /// Encodes the requests of [`Client::send`], and counts them as sent.
+    fn encode<Q: Call>(&mut self, requests: &[Q], version: i16) -> Result<Vec<u8>, ClientError> {
         let mut bytes = Vec::new();
         for request in requests {
             let start = bytes.len();
@@ -231,7 +254,7 @@ impl Client {
             (&mut bytes[start..]).put_u32(len as u32);
             self.sent = id;
         }
-        self.stream.write(&bytes).await
+        Ok(bytes)
     }
 
     /// Reads the next response, and subtracts its size from `left`.

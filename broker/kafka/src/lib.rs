@@ -30,7 +30,7 @@ use std::io;
 use kafka_protocol::messages::MetadataResponse;
 use quire_protocol::limits;
 
-pub use client::{Client, ResponseLimits};
+pub use client::{Client, Progress, ResponseLimits};
 pub use login::{Login, SaslMechanism};
 pub use responses::Call;
 

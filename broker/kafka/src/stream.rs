@@ -1,10 +1,13 @@
 //! The client's socket, with or without TLS. Its buffer sizes are left to the kernel, which grows them on a long link.
 
+use std::future::poll_fn;
 use std::io;
+use std::pin::pin;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
-use bytes::{Buf, BufMut, BytesMut};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
 use quire_base::tcp;
 use quire_protocol::limits;
 use rustls::{CertificateError, ClientConfig, Error as RustlsError};
@@ -13,7 +16,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
-use super::{ClientError, Stage, TlsProblem, printable};
+use super::{ClientError, Progress, Stage, TlsProblem, printable};
 
 /// rustls reads 4 KiB at a time, so a buffer below it saves system calls. Longer reads bypass the buffer.
 const READ_BUFFER_BYTES: usize = 64 * 1024;
@@ -26,6 +29,8 @@ pub(super) struct Stream {
     socket: Box<dyn Socket>,
     /// The bytes of the next response's length that have arrived.
     length: BytesMut,
+    /// The rest of a request that [`Stream::advance`] has yet to write and flush.
+    pub(super) queued: Option<Bytes>,
     pub(super) stage: Stage,
     /// The broker's chain; empty without TLS.
     pub(super) certificates: Vec<CertificateDer<'static>>,
@@ -36,6 +41,7 @@ impl Stream {
         Stream {
             socket: Box::new(socket),
             length: BytesMut::new(),
+            queued: None,
             stage: Stage::Greeting,
             certificates: Vec::new(),
         }
@@ -69,6 +75,33 @@ impl Stream {
         within(limits::SOURCE_SILENCE_MAX, self.stage, writing).await
     }
 
+    /// Writes the queued request and waits for the next response at the same time. Cancel safe.
+    pub(super) async fn advance(&mut self) -> Result<Progress, ClientError> {
+        // Both steps keep their state in the stream, so each poll can create them again.
+        poll_fn(|context| {
+            if let Poll::Ready(arrived) = pin!(self.wait_for_length()).poll(context) {
+                return Poll::Ready(arrived.map(|()| Progress::ResponseBegan));
+            }
+            if self.queued.is_none() {
+                return Poll::Pending;
+            }
+            let stage = self.stage;
+            let written = pin!(self.write_queued()).poll(context);
+            written.map_ok(|()| Progress::RequestWritten).map_err(|_| ClientError::Closed(stage))
+        })
+        .await
+    }
+
+    /// Cancel safe.
+    async fn write_queued(&mut self) -> io::Result<()> {
+        if let Some(bytes) = &mut self.queued {
+            self.socket.write_all_buf(bytes).await?;
+            self.socket.flush().await?;
+        }
+        self.queued = None;
+        Ok(())
+    }
+
     /// Reads the length of the next response, which the broker may hold back for `wait`.
     pub(super) async fn read_length(&mut self, wait: Duration) -> Result<usize, ClientError> {
         timeout(wait + limits::SOURCE_SILENCE_MAX, self.wait_for_length())
@@ -78,7 +111,7 @@ impl Stream {
     }
 
     /// Waits until the length of the next response has arrived. Cancel safe.
-    pub(super) async fn wait_for_length(&mut self) -> Result<(), ClientError> {
+    async fn wait_for_length(&mut self) -> Result<(), ClientError> {
         while let missing @ 1.. = size_of::<u32>() - self.length.len() {
             if !matches!(self.socket.read_buf(&mut (&mut self.length).limit(missing)).await, Ok(1..)) {
                 return Err(ClientError::Closed(self.stage));

@@ -7,12 +7,12 @@ use bytes::Bytes;
 use kafka_protocol::messages::*;
 use quire_engine::controller::image::logins::ScramMechanism;
 use quire_engine::rng::SplitMix64;
-use tokio::io::{AsyncWriteExt, duplex};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
 use tokio::time::{Instant, advance};
 
 use super::schema::check_response;
 use super::stream::Stream;
-use super::{Client, ClientError, Login, ResponseLimits, scram};
+use super::{Client, ClientError, Login, Progress, ResponseLimits, scram};
 use crate::SaslMechanism;
 use crate::testing::generator::{corrupt_bytes, random_message};
 use crate::testing::mock::{self, MockRequest};
@@ -81,6 +81,33 @@ async fn other_protocols_and_silence_are_recognized() {
         far.write_all(sent).await.unwrap();
         assert_eq!(Client::start(Stream::new(near), None).await.err().unwrap().to_string(), expected);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_response_is_read_while_the_next_request_waits_to_be_written() {
+    let (near, mut far) = duplex(1024);
+    let no_versions = b"\0\0\0\x0a\0\0\0\x01\0\0\0\0\0\0";
+    far.write_all(no_versions).await.unwrap();
+    let mut client = Client::start(Stream::new(near), None).await.unwrap();
+    let request = |len| DescribeGroupsRequest::default().with_groups(vec![GroupId("g".repeat(len).into())]);
+
+    client.submit(&request(1), 2).await.unwrap();
+    assert_matches!(client.advance().await, Ok(Progress::RequestWritten));
+    client.submit(&request(5000), 2).await.unwrap();
+    assert!(tokio::time::timeout(Duration::from_secs(60), client.advance()).await.is_err());
+    assert_matches!(client.submit(&request(1), 2).await, Err(ClientError::Unfinished));
+
+    let throttled_for_7_ms = b"\0\0\0\x0c\0\0\0\x02\0\0\0\x07\0\0\0\0";
+    far.write_all(throttled_for_7_ms).await.unwrap();
+    assert_matches!(client.advance().await, Ok(Progress::ResponseBegan));
+    assert_eq!(client.next_response::<DescribeGroupsRequest>(2).await.unwrap().throttle_time_ms, 7);
+    assert!(client.is_writing());
+
+    let mut received = Vec::new();
+    let writing = async move { client.advance().await };
+    let (written, _) = tokio::join!(writing, far.read_to_end(&mut received));
+    assert_matches!(written, Ok(Progress::RequestWritten));
+    assert!(received.ends_with(&[&5000u16.to_be_bytes()[..], &[b'g'; 5000]].concat()));
 }
 
 #[tokio::test(start_paused = true)]

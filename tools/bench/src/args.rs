@@ -47,7 +47,8 @@ pub struct LoadArgs {
     /// Size of a value: 1KiB, from..to (100..2000), or weighted (100:9,10000:1)
     #[arg(long, value_name = "SIZE", default_value = "1KiB", help_heading = "Load")]
     record_size: Vec<RecordSizes>,
-    /// Take the values from the lines of a file, in place of random bytes that no compression shrinks
+    /// Take the values from the lines of a file (plain, gzip or zstd; - is standard input), in place of random bytes that no
+    /// compression shrinks
     #[arg(long, value_name = "FILE", conflicts_with = "record_size", value_parser = path_parser(), help_heading = "Load")]
     values: Option<PathBuf>,
     /// Different keys; 0 for records without one
@@ -112,17 +113,20 @@ pub struct LoadArgs {
         help_heading = "Topic and connections"
     )]
     cipher: Vec<CipherArg>,
-    /// Search the highest rate whose p99 is at most this: 20ms. With --rate, also say whether the cluster carries that load.
-    /// The search loads the cluster to its limit
+    /// The limit on the p99 of every repetition: 20ms. With --rate, say whether the cluster carries that load. Without it, search
+    /// the highest rate, which loads the cluster to its limit
     #[arg(long, value_name = "TIME", value_parser = parse_duration, conflicts_with_all = ["count", "matrix"], help_heading = "Measurement")]
     p99: Option<Duration>,
+    /// After --rate, also search the highest rate within --p99, which loads the cluster to its limit
+    #[arg(long, requires = "p99", requires = "rate", help_heading = "Measurement")]
+    headroom: bool,
     /// How long to measure: 10s, 2m [default: 5s; consume: once through what was written]
     #[arg(long, value_name = "TIME", value_parser = seconds_or_duration, conflicts_with = "count", help_heading = "Measurement")]
     duration: Option<Duration>,
     /// Measure this many records instead of a duration
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..), help_heading = "Measurement")]
     count: Option<u64>,
-    /// Repetitions, of which the median counts
+    /// Repetitions; figures are their medians, and a verdict must hold in each
     #[arg(long, value_name = "N", default_value_t = 3)]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=1000), help_heading = "Measurement")]
     repeat: u32,
@@ -151,7 +155,7 @@ pub struct LoadArgs {
     /// Load these brokers over Kafka's protocol: Apache Kafka's, or Quire's listeners
     #[arg(long, value_name = "HOST:PORT", group = "running", help_heading = "Broker")]
     pub(super) kafka: Option<String>,
-    /// A Kafka client's properties file, for its TLS and SASL settings
+    /// A Kafka client's properties file, in the syntax of Java or kcat, for its TLS and SASL settings
     #[arg(long, value_name = "FILE", requires = "kafka", value_parser = path_parser(), help_heading = "Broker")]
     pub(super) command_config: Option<PathBuf>,
     /// The most that a repetition writes to one broker [default: half of the spare space of the fullest disk, divided by the replicas;
@@ -478,6 +482,7 @@ impl LoadArgs {
             acks: acks_name.to_owned(),
             rate: self.rate,
             p99_ms: self.p99.map(|limit| limit.as_secs_f64() * 1000.0),
+            searches_headroom: self.headroom,
             store_max_bytes: self.store_max,
             duration_seconds: duration.map(|duration| duration.as_secs_f64()),
             count: if consume_once { Some(prefill) } else { self.count },
@@ -510,7 +515,7 @@ impl LoadArgs {
     }
 
     fn page_cache_warm_up_bytes(&self, size_mean: f64, cell: &MatrixCell<'_>) -> u64 {
-        let highest_rate = if self.p99.is_some() { None } else { self.rate };
+        let highest_rate = if self.headroom { None } else { self.rate };
         let bytes_per_second = highest_rate.map(|rate| rate * size_mean * f64::from(cell.replicas));
         match self.no_page_cache_warm_up {
             true => 0,

@@ -12,10 +12,10 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use clap::Args;
-use quire_client::{Client, NewTopic, Profile, Transport};
+use quire_client::{BrokerState, Client, NewTopic, Profile, Transport};
 use quire_command::failure::{Failure, describe_io};
 use quire_command::flags::path_parser;
-use quire_command::local;
+use quire_command::{local, output};
 use quire_drill::cluster::{Cluster, ClusterError, ClusterSetup, Node};
 use quire_protocol::sync::lock;
 use serde::{Deserialize, Serialize};
@@ -95,7 +95,7 @@ pub enum Endpoint {
 pub struct RunningCluster {
     /// How clients reach it.
     pub endpoint: Endpoint,
-    /// The number of its brokers.
+    /// The number of its brokers, without those that are known to be down.
     pub brokers: u32,
     /// The replicas that its topics usually have.
     pub replicas: u32,
@@ -158,11 +158,22 @@ impl RunningCluster {
         let admin = client.admin();
         let probe = NewTopic::new("quire-bench-defaults").validate_only(true);
         let answers = tokio::try_join!(admin.describe_cluster(), admin.create_topic(probe));
+        // Only a user who may see the cluster's status learns which brokers are down.
+        let statuses = admin.cluster_report().await.map(|report| report.status.brokers).unwrap_or_default();
         client.close().await;
 
         let (cluster, topic) = answers?;
+        let down = statuses.iter().filter(|broker| broker.state == BrokerState::Fenced).count();
+        if down > 0 {
+            output::note(&format!(
+                "warning: the cluster has {} down, of {}",
+                output::counted(down as u64, "broker"),
+                statuses.len()
+            ));
+        }
+        let brokers = cluster.brokers.len().saturating_sub(down).max(1) as u32;
         let endpoint = Endpoint::Native(Box::new(profile));
-        Ok(RunningCluster { endpoint, brokers: cluster.brokers.len() as u32, replicas: topic.replicas })
+        Ok(RunningCluster { endpoint, brokers, replicas: topic.replicas })
     }
 }
 

@@ -237,6 +237,20 @@ pub const FIGURES: &[Figure] = &[
     latency_figure("end_to_end_p999_us", "End to end p99.9", |run| Some(end_to_end_latency(run)?.p999_us)),
     latency_figure("end_to_end_max_us", "End to end max", |run| Some(end_to_end_latency(run)?.max_us)),
     Figure {
+        key: "compression_ratio",
+        label: "Compression ratio",
+        unit: Unit::Count,
+        better: Better::Higher,
+        of_run: Run::compression_ratio,
+    },
+    Figure {
+        key: "compressed_bytes_per_record",
+        label: "A record, compressed",
+        unit: Unit::Bytes,
+        better: Better::Lower,
+        of_run: |run| run.compressed_bytes_per_record,
+    },
+    Figure {
         key: "client_cpu_seconds_per_gb",
         label: "Client CPU",
         unit: Unit::SecondsPerGb,

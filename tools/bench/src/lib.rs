@@ -26,6 +26,7 @@ pub mod progress;
 pub mod quantity;
 pub mod remark;
 pub mod repetitions;
+mod replicas;
 pub mod report;
 pub mod run;
 pub mod search;
@@ -87,16 +88,19 @@ Examples:
   quire bench end-to-end --topics 100 --producers 16 --keys 10000 --groups 2 --consumers 4 --rate 5000
   # the highest rate of a running cluster at a p99 of 20 ms
   quire bench end-to-end --cluster --p99 20ms
-  # does it carry this load, with these values?
-  quire bench end-to-end --cluster --p99 20ms --rate 30000 --values orders.ndjson --compression lz4
-  # the same search over Kafka's protocol
+  # does it carry this service's load? It sends no higher rate
+  quire bench end-to-end --cluster --p99 20ms --rate 5000 --producers 16 --keys 10000 --partitions 24 --consumers 4
+  # what compression gains with these values
+  quire bench produce --cluster --rate 5000 --values orders.ndjson --compression lz4
+  # the highest rate over Kafka's protocol
   quire bench end-to-end --kafka localhost:9092 --command-config client.properties --p99 20ms
   # with packets of Ethernet's size (Linux)
   quire bench produce --mtu 1500
   quire bench produce --matrix --sync always,interval --record-size 100,64KiB
 
 It starts a broker of its own, or with --replicas as many, keeps their data in a temporary folder, and removes it all
-at the end; --cluster and --kafka load brokers that run. It exits with 1 if a record fails, or if the rate or the p99 is missed.";
+at the end; --cluster and --kafka load brokers that run. It exits with 1 if a record fails, if a replica is out of sync,
+or if any repetition misses the rate or the p99.";
 
 /// Measure throughput and latency.
 #[derive(Debug, Subcommand)]
@@ -146,10 +150,11 @@ async fn execute(choice: &ClusterChoice, command: &BenchCommand, serve: ServeFn)
     };
     let explain = |failure| if args.cluster { connect::with_profile_hint(choice, failure) } else { failure };
     let cluster = running_cluster(choice, args).await.map_err(explain)?;
-    let plans = args.plans(scenario, cluster.as_ref())?;
+    // Entering a namespace starts the command again, and `--values -` can be read only once.
     if let Some(mtu) = args.mtu {
         namespace::enter(mtu)?;
     }
+    let plans = args.plans(scenario, cluster.as_ref())?;
     let mut stop = StopSignals::listen_with_hangup()?;
     let mut session = Session::new(args, cluster.map(|cluster| cluster.endpoint), choice.transport());
     let outcome = tokio::select! {

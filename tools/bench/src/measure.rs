@@ -99,6 +99,22 @@ impl Default for Tally {
     }
 }
 
+/// The records of some batches, and their bytes after compression.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct BatchTotals {
+    pub records: u64,
+    pub bytes: u64,
+}
+
+impl std::iter::Sum for BatchTotals {
+    fn sum<I: Iterator<Item = BatchTotals>>(parts: I) -> BatchTotals {
+        parts.fold(BatchTotals::default(), |sum, part| BatchTotals {
+            records: sum.records + part.records,
+            bytes: sum.bytes + part.bytes,
+        })
+    }
+}
+
 /// One task's tally, which the sampler drains periodically.
 #[derive(Debug, Default)]
 pub struct Meter(Mutex<Tally>);

@@ -265,7 +265,7 @@ mod tests {
 
     #[test]
     fn a_users_values_are_sent_as_they_are_unless_they_need_a_stamp() {
-        let values = Values::parse("a\nb\n".to_owned()).ok();
+        let values = Values::new(vec!["a".into(), "b".into()]).ok();
         let generate = |stamps_values| {
             let settings = ContentSettings { values: values.clone(), stamps_values, ..test_settings("1", 0) };
             let contents = Arc::new(RecordContents::new(&settings));

@@ -38,9 +38,9 @@ pub struct Report {
 /// The search for the highest rate that meets a limit on the p99.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Search {
-    /// Records per second without a schedule, where the search starts.
-    pub flat_out_rate: f64,
-    /// The highest rate that met the limit, to within a tenth; `None` if none did.
+    /// Records per second without a schedule; `None` if no such load was sent.
+    pub flat_out_rate: Option<f64>,
+    /// The highest rate that met the limit, to within a tenth; `None` if none did, or if only [`Settings::rate`] was tried.
     pub highest_rate: Option<f64>,
     /// Whether [`Settings::rate`] met the limit, if a rate was given.
     pub is_carried: Option<bool>,
@@ -50,22 +50,28 @@ pub struct Search {
     pub is_client_limit: bool,
     /// The rates that were tried, ascending.
     pub steps: Vec<Step>,
+    /// The rates that missed the limit before any rate met it, and that later steps have repeated or surpassed.
+    #[serde(default)]
+    pub cold_rates: Vec<f64>,
 }
 
-/// One rate of a search. Its figures are the medians of its repetitions.
+/// One rate of a search. Its figures are the medians of its repetitions, except for the p99.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct Step {
     /// The scheduled records per second.
     pub rate: f64,
     /// The median latency (microseconds): end to end if the scenario measures that, and otherwise until the acknowledgement.
     pub p50_us: Option<f64>,
-    /// The 99th percentile of that latency (microseconds).
+    /// The 99th percentile of that latency in the worst repetition (microseconds).
     pub p99_us: Option<f64>,
     /// The cores that the load generator used.
     pub client_cores: f64,
     /// Whether the limit on the bytes ended a repetition too early to judge this rate.
     pub is_cut_short: bool,
-    /// Whether most repetitions carried the rate within the limit.
+    /// Whether a quota throttled a repetition.
+    #[serde(default)]
+    pub is_throttled: bool,
+    /// Whether every repetition carried the rate within the limit.
     pub meets_limit: bool,
 }
 
@@ -100,7 +106,7 @@ pub struct Settings {
     pub scenario: Scenario,
     /// The address of the running cluster, or `None` if the benchmark started its own brokers.
     pub broker: Option<String>,
-    /// The number of brokers of the running cluster.
+    /// The number of brokers of the running cluster, without those that were known to be down.
     pub brokers: Option<u32>,
     /// Set if the load used Kafka's protocol.
     pub kafka: Option<KafkaBrokers>,
@@ -151,8 +157,11 @@ pub struct Settings {
     pub acks: String,
     /// Records per second of all producers, sent on schedule even if the broker stalls; `None` is unlimited.
     pub rate: Option<f64>,
-    /// The limit on the p99 for which the highest rate was searched (milliseconds).
+    /// The limit on the p99 (milliseconds).
     pub p99_ms: Option<f64>,
+    /// Whether the highest rate was searched although [`Settings::rate`] was given.
+    #[serde(default)]
+    pub searches_headroom: bool,
     /// The limit of `--store-max` (bytes).
     pub store_max_bytes: Option<u64>,
     /// How long a repetition is measured (seconds), unless [`Settings::count`] ends it.
@@ -178,6 +187,24 @@ impl Settings {
     /// Returns how often each record is consumed, if there are consumers.
     pub fn readers(&self) -> u64 {
         self.groups.max(1).into()
+    }
+}
+
+impl Run {
+    /// Returns the bytes of keys and values, divided by the bytes that they take after compression.
+    pub fn compression_ratio(&self) -> Option<f64> {
+        let flow = self.produced.or(self.consumed).filter(|flow| flow.records > 0)?;
+        Some(flow.bytes as f64 / flow.records as f64 / self.compressed_bytes_per_record?)
+    }
+
+    /// Returns whether a partition had fewer replicas in sync than the settings name.
+    pub fn is_degraded(&self, settings: &Settings) -> bool {
+        self.in_sync_replicas_min.is_some_and(|in_sync| in_sync < settings.replicas)
+    }
+
+    /// Returns whether `--verify` has found a fault.
+    pub fn is_unclean(&self) -> bool {
+        self.verification.as_ref().is_some_and(|found| !found.is_clean)
     }
 }
 
@@ -261,6 +288,10 @@ pub struct Run {
     pub is_cut_short: bool,
     /// The quota that throttled the load.
     pub throttled_by: Option<String>,
+    /// The fewest in-sync replicas that a partition was seen with; `None` with one replica, or if no broker responded.
+    pub in_sync_replicas_min: Option<u32>,
+    /// With compression, the bytes that a record takes in one replica, with its share of its batch's header.
+    pub compressed_bytes_per_record: Option<f64>,
     /// The result of `--verify`.
     pub verification: Option<Verification>,
 }

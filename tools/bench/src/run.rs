@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use quire_client::{Client, ClientConfig, Position, Profile, Transport};
+use quire_client::{Client, ClientConfig, Compression, Position, Profile, Transport};
 use quire_command::failure::Failure;
 use quire_command::schedule::Schedule;
 use quire_command::{output, scratch, time};
@@ -91,10 +91,13 @@ impl Bench<'_> {
         progress: &ProgressLine,
     ) -> Result<Run, Failure> {
         let producers = std::mem::take(&mut prepared.producers);
-        let measured = match self.plan.settings.scenario {
-            Scenario::Consume => self.consume(&prepared.topics, producers, progress).await?,
-            _ => self.produce(&prepared.topics, producers, prepared.records_allowed, progress).await?,
-        };
+        let load = Box::pin(async {
+            match self.plan.settings.scenario {
+                Scenario::Consume => self.consume(&prepared.topics, producers, progress).await,
+                _ => self.produce(&prepared.topics, producers, prepared.records_allowed, progress).await,
+            }
+        });
+        let (measured, in_sync_replicas_min) = self.watch_replicas(&prepared.topics, load).await?;
         prepared.producers = measured.producers;
         let mut run = self.build_run_report(measured.samples, measured.seconds, measured.failed);
         run.backlog_drained_seconds = measured.drained_seconds;
@@ -102,6 +105,9 @@ impl Bench<'_> {
         run.is_stalled = prepared.producers.iter().any(|producer| producer.outcomes().is_stalled);
         run.is_cut_short = measured.is_cut_short;
         run.throttled_by = timeout(DRAIN_TIME, self.throttling_quota()).await.ok().flatten();
+        run.in_sync_replicas_min = in_sync_replicas_min;
+        run.compressed_bytes_per_record =
+            timeout(DRAIN_TIME, self.compressed_bytes_per_record(prepared)).await.ok().flatten();
         if self.plan.settings.verify && !run.is_stalled {
             progress.set_status("reading everything back");
             run.verification = Some(self.read_back(prepared).await?);
@@ -131,6 +137,21 @@ impl Bench<'_> {
         let client = self.connect(profile).await?;
         self.target.record_transport(client.transport());
         Ok(client)
+    }
+
+    /// Returns the mean size of a record in the batches that the load has really formed, because small batches shrink less.
+    async fn compressed_bytes_per_record(&self, prepared: &PreparedTopics) -> Option<f64> {
+        // A prefill has full batches, which would hide those of the measured load.
+        let has_other_batches = self.plan.prefill > 0 && self.plan.settings.scenario != Scenario::Consume;
+        if self.plan.contents.compression == Compression::None || has_other_batches {
+            return None;
+        }
+
+        let totals = match &self.target.endpoint {
+            Endpoint::Native(profile) => self.stored_batches(profile, &prepared.topics).await?,
+            Endpoint::Kafka(_) => prepared.producers.iter().filter_map(LoadProducer::encoded_batches).sum(),
+        };
+        (totals.records > 0).then(|| totals.bytes as f64 / totals.records as f64)
     }
 
     async fn read_back(&self, prepared: &PreparedTopics) -> Result<Verification, Failure> {
@@ -492,6 +513,8 @@ impl Bench<'_> {
             is_stalled: false,
             is_cut_short: false,
             throttled_by: None,
+            in_sync_replicas_min: None,
+            compressed_bytes_per_record: None,
             verification: None,
         }
     }

@@ -15,6 +15,7 @@ pub fn settings() -> Settings {
         command_config: None,
         values: None,
         p99_ms: None,
+        searches_headroom: false,
         store_max_bytes: None,
         transport: None,
         mtu: None,
@@ -101,6 +102,8 @@ pub fn run(rate: f64) -> Run {
         is_stalled: false,
         is_cut_short: false,
         throttled_by: None,
+        in_sync_replicas_min: None,
+        compressed_bytes_per_record: None,
         verification: Some(Verification { records: 1, is_clean: true, ..Verification::default() }),
     }
 }

@@ -196,6 +196,7 @@ pub fn repro_command(settings: &Settings) -> String {
     let is_cold = settings.broker.is_none() && settings.page_cache_warm_up_bytes == 0;
     let switches = [
         (is_cold, "--no-page-cache-warm-up"),
+        (settings.searches_headroom, "--headroom"),
         (settings.verify, "--verify"),
         (settings.broker.is_some() && settings.kafka.is_none(), "--cluster"),
     ];
@@ -349,6 +350,7 @@ mod tests {
             "consume --prefill 500 --duration 2m --no-page-cache-warm-up",
             "end-to-end --rate 10000 --verify --cipher aes-256-gcm --no-page-cache-warm-up",
             "end-to-end --topics 9 --groups 2 --consumers 3 --prefill 50 --config retention.bytes=1 --no-page-cache-warm-up",
+            "end-to-end --rate 10 --p99 20ms --headroom --no-page-cache-warm-up",
             "mixed --prefill 3000 --count 2000 --no-page-cache-warm-up",
             "mixed --cluster --replicas 3 --config retention.bytes=1000 --duration 7",
         ] {

@@ -39,9 +39,12 @@ pub fn format_step(step: &Step, limit_us: f64) -> String {
         _ if step.meets_limit => "within the limit",
         _ if step.is_cut_short => "too short to judge",
         Some(p99) if p99 > limit_us => "beyond the limit",
-        _ => "not carried in most repetitions",
+        _ => "not carried in every repetition",
     };
-    format!("       {result}{}", step.p99_us.map(|p99| format!(": p99 {}", micros(p99))).unwrap_or_default())
+    format!(
+        "       {result}{}",
+        step.p99_us.map(|p99| format!(": worst p99 {}", micros(p99))).unwrap_or_default()
+    )
 }
 
 /// Formats a verification. It covers the whole topic, including records from before the `measured` ones.
@@ -96,6 +99,10 @@ pub fn summary(report: &Report, palette: Palette) -> String {
     let every = |figure: &dyn Fn(&Run) -> Option<f64>| {
         spread(&report.runs.iter().map(figure).collect::<Option<Vec<_>>>()?)
     };
+    row("compressed", "B/record", every(&|run| run.compressed_bytes_per_record), &|bytes| {
+        format!("{bytes:.1}")
+    });
+    row("  ratio", "to 1", every(&Run::compression_ratio), &two_decimals);
     for index in 0..report.runs.first().map_or(0, |run| run.disks.len()) {
         let syncs = every(&|run| run.disks.get(index)?.syncs_per_second);
         row(&format!("disk of broker {}", index + 1), "syncs/s", syncs, &whole);
@@ -209,6 +216,12 @@ fn combination_row(report: &Report) -> Vec<String> {
     let wrong = [
         (summary.failed > 0).then(|| format!("! {} failed", counted(summary.failed, "record"))),
         (summary.is_clean == Some(false)).then(|| "! NOT CLEAN".to_owned()),
+        report.runs.iter().any(|run| run.is_stalled).then(|| "! stalled".to_owned()),
+        report
+            .runs
+            .iter()
+            .any(|run| run.is_degraded(&report.settings))
+            .then(|| "! replicas out of sync".to_owned()),
         remark::missed_target_rate(report).then(|| "! behind its schedule".to_owned()),
     ];
     let settings = combination_cells(&report.settings);
@@ -247,6 +260,17 @@ mod tests {
         let produced: Vec<&str> = lines[1].split_whitespace().collect();
         assert_eq!(produced, ["produced", "2,000", "1,000", "3,000", "records/s"]);
         assert!(lines.iter().any(|line| line.trim_start().starts_with("acknowledged p50")), "{shown}");
+    }
+
+    #[test]
+    fn summary_shows_what_compression_gains() {
+        let mut report = test_report();
+        assert!(!summary(&report, Palette::PLAIN).contains("compressed"));
+
+        report.runs.iter_mut().for_each(|run| run.compressed_bytes_per_record = Some(256.0));
+        let words =
+            Vec::from_iter(summary(&report, Palette::PLAIN).split_whitespace().map(str::to_owned)).join(" ");
+        assert!(words.contains("compressed 256.0 256.0 256.0 B/record ratio 4.00 4.00 4.00 to 1"), "{words}");
     }
 
     #[test]

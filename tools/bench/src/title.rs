@@ -15,6 +15,45 @@ pub fn format_title(settings: &Settings) -> String {
         Scenario::Mixed => "mixed",
     };
     let is_produced = settings.scenario != Scenario::Consume;
+    let mut parts = shape_parts(settings);
+    parts.push(format!("sync {}", settings.sync));
+    parts.push(settings.cipher.replace('_', "-"));
+    parts.push(format!("batches to {}", quantity::memory(settings.batch_bytes as f64)));
+    parts.extend((settings.linger_ms > 0.0).then(|| format!("linger {} ms", settings.linger_ms)));
+    parts.extend(settings.topic_config.iter().map(|(key, value)| format!("{key} {value}")));
+    parts.extend((settings.compression != "none").then(|| settings.compression.clone()));
+    if is_produced {
+        parts.push(format!("acks {}", settings.acks));
+        parts.extend(in_flight(settings));
+        parts.push(match settings.rate {
+            Some(rate) if rate < 10.0 => format!("{rate} records/s on schedule"),
+            Some(rate) => format!("{} records/s on schedule", thousands(rate.round() as u64)),
+            None if settings.p99_ms.is_some() => "highest rate".to_owned(),
+            None => "flat out".to_owned(),
+        });
+        parts.extend(settings.p99_ms.map(|limit| format!("p99 to {}", quantity::latency(limit * 1e3))));
+    }
+    let length = match (settings.duration_seconds, settings.count) {
+        (Some(seconds), _) => format!("{seconds} s"),
+        (None, count) => counted(count.unwrap_or(0), "record"),
+    };
+    parts.push(if settings.repeat > 1 { format!("{} x {length}", settings.repeat) } else { length });
+    format!("{scenario}: {}", parts.join(", "))
+}
+
+/// Describes the load that a verdict holds for. The number of batches, and with it the latency, depends on all of it.
+pub fn format_shape(settings: &Settings) -> String {
+    let mut parts = shape_parts(settings);
+    parts.extend((settings.keys == 0).then(|| "no keys".to_owned()));
+    parts.extend((settings.linger_ms > 0.0).then(|| format!("linger {} ms", settings.linger_ms)));
+    parts.extend((settings.compression != "none").then(|| settings.compression.clone()));
+    parts.extend((settings.sync == "interval").then(|| "sync interval".to_owned()));
+    parts.push(format!("acks {}", settings.acks));
+    parts.join(", ")
+}
+
+fn shape_parts(settings: &Settings) -> Vec<String> {
+    let is_produced = settings.scenario != Scenario::Consume;
     let mut parts = Vec::new();
     parts.extend(settings.brokers.map(|brokers| match settings.kafka {
         None => counted(brokers.into(), "broker"),
@@ -40,29 +79,7 @@ pub fn format_title(settings: &Settings) -> String {
     parts.push(format!("{} records", format_size(&settings.record_size)));
     parts.extend(settings.values.as_ref().map(|file| format!("values of {file}")));
     parts.extend((settings.keys > 0).then(|| counted(settings.keys, "key")));
-    parts.push(format!("sync {}", settings.sync));
-    parts.push(settings.cipher.replace('_', "-"));
-    parts.push(format!("batches to {}", quantity::memory(settings.batch_bytes as f64)));
-    parts.extend((settings.linger_ms > 0.0).then(|| format!("linger {} ms", settings.linger_ms)));
-    parts.extend(settings.topic_config.iter().map(|(key, value)| format!("{key} {value}")));
-    parts.extend((settings.compression != "none").then(|| settings.compression.clone()));
-    if is_produced {
-        parts.push(format!("acks {}", settings.acks));
-        parts.extend(in_flight(settings));
-        parts.push(match settings.rate {
-            Some(rate) if rate < 10.0 => format!("{rate} records/s on schedule"),
-            Some(rate) => format!("{} records/s on schedule", thousands(rate.round() as u64)),
-            None if settings.p99_ms.is_some() => "highest rate".to_owned(),
-            None => "flat out".to_owned(),
-        });
-        parts.extend(settings.p99_ms.map(|limit| format!("p99 to {}", quantity::latency(limit * 1e3))));
-    }
-    let length = match (settings.duration_seconds, settings.count) {
-        (Some(seconds), _) => format!("{seconds} s"),
-        (None, count) => counted(count.unwrap_or(0), "record"),
-    };
-    parts.push(if settings.repeat > 1 { format!("{} x {length}", settings.repeat) } else { length });
-    format!("{scenario}: {}", parts.join(", "))
+    parts
 }
 
 /// Describes the in-flight limit, if it affects the latency.

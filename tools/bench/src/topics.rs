@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use quire_client::{Client, NewTopic};
+use futures_util::stream::{self, StreamExt, TryStreamExt};
+use quire_client::{Client, NewTopic, Profile};
 use quire_command::failure::Failure;
 use quire_command::flags::parse_bytes;
 use quire_command::{output, scratch};
@@ -11,8 +12,11 @@ use quire_protocol::quota::QuotaKind;
 
 use super::broker::{CLIENT_NAME, Endpoint};
 use super::load::layout::Topics;
+use super::measure::BatchTotals;
 use super::run::Bench;
 use super::space::{self, DiskSpace};
+
+const DESCRIPTIONS_IN_FLIGHT_MAX: usize = 16;
 
 impl Bench<'_> {
     /// Returns the topics of a repetition whose names start with `prefix`.
@@ -118,6 +122,24 @@ impl Bench<'_> {
                 })
                 .collect()
         }))
+    }
+
+    /// Returns the totals of the leaders' logs; `None` if a broker does not describe them.
+    pub(crate) async fn stored_batches(&self, profile: &Profile, topics: &Topics) -> Option<BatchTotals> {
+        let client = self.connect(profile).await.ok()?;
+        let admin = client.admin();
+        let described = stream::iter(topics.names.iter()).map(|name| admin.describe_topic_at_leaders(name));
+        let described: Result<Vec<_>, _> = described.buffered(DESCRIPTIONS_IN_FLIGHT_MAX).try_collect().await;
+        client.close().await;
+
+        let logs = described.ok()?.into_iter().flat_map(|topic| topic.partitions);
+        Some(
+            logs.map(|log| BatchTotals {
+                records: log.log_end.0.saturating_sub(log.log_start.0),
+                bytes: log.size_bytes,
+            })
+            .sum(),
+        )
     }
 
     /// Describes the quota that has throttled the load which has just ended, if one has.

@@ -140,6 +140,8 @@ pub struct Invocation {
     pub command: String,
     /// The `--input` flag with its value, or empty.
     pub input: String,
+    /// Whether the command has no `--input`, so that hints must not advise that flag.
+    pub reads_only_lines: bool,
 }
 
 impl Invocation {
@@ -148,7 +150,7 @@ impl Invocation {
         let mut typed = Invocation {
             path: path.filter(|path| *path != Path::new("-")).map(Path::to_owned),
             command: "quire".to_owned(),
-            input: String::new(),
+            ..Invocation::default()
         };
         let mut words = words.into_iter().skip(1);
         while let Some(word) = words.next() {
@@ -206,6 +208,7 @@ impl Invocation {
                 format!("{MEMBER_HINT}: {source} | {program} NAME")
             }
             (Conversion::Member { .. }, None) => return UNPACK_HINT.to_owned(),
+            (Conversion::Advice(_), _) if self.reads_only_lines => return SAVE_AS_TEXT_HINT.to_owned(),
             (Conversion::Advice(advice), _) => return advice.to_owned(),
         };
         format!("{before} | {}{}", self.command, self.input)
@@ -224,7 +227,7 @@ fn quoted_word(word: &str) -> String {
 
 const SAVE_AS_TEXT_HINT: &str = "save what is in it as lines of text first, or as one JSON object a line";
 const MEMBER_HINT: &str = "for the file NAME in it";
-const UNPACK_HINT: &str = "unpack it, and give one of its files to --file";
+const UNPACK_HINT: &str = "unpack it, and give one of its files instead";
 /// The advice for a spreadsheet in any format of its own.
 pub const SAVE_AS_CSV_HINT: &str = "save the sheet as CSV in UTF-8, and read that file with --input csv";
 

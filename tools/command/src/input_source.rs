@@ -212,7 +212,7 @@ mod tests {
 
     fn open(path: &Path) -> Result<InputSource, Failure> {
         let command = "quire produce t".to_owned();
-        InputSource::open(&Invocation { path: Some(path.to_owned()), command, input: String::new() })
+        InputSource::open(&Invocation { path: Some(path.to_owned()), command, ..Invocation::default() })
     }
 
     fn read(path: &Path) -> Result<Vec<u8>, Failure> {

@@ -144,6 +144,15 @@ fn a_low_rate_is_measured_over_its_whole_schedule() {
 }
 
 #[test]
+fn compression_of_a_users_values_is_measured() {
+    let home = Home::new();
+    let values = home.file("values", format!("{}\n", "a".repeat(1000)));
+    let report = bench(&home, &["produce", "--compression", "lz4", "--values", path(&values)]);
+    let compressed = number(&report["runs"][0]["compressed_bytes_per_record"]);
+    assert!((1.0..500.0).contains(&compressed), "{compressed}");
+}
+
+#[test]
 fn mixed_produces_while_reading_prefill() {
     let report = bench(&Home::new(), &["mixed", "--prefill", "3000", "--verify", "--record-size", "100"]);
     let run = &report["runs"][0];
@@ -250,6 +259,7 @@ fn three_replicas_are_measured_on_a_cluster_of_three_brokers() {
     let run = &report["runs"][0];
     assert_run_consistent(run);
     assert!(report["title"].as_str().expect("a title").contains(", 3 replicas, "), "{report}");
+    assert_eq!(run["in_sync_replicas_min"], 3);
     // All three brokers sync acknowledged records.
     assert!(run["syncs"].as_u64() > Some(2), "{run}");
     assert!(number(&run["broker"]["cpu_seconds"]) > 0.0, "{run}");
@@ -317,6 +327,7 @@ fn conflicting_flags_are_rejected_with_hint() {
         (&["produce", "--record-size", "many"], "write 100, 64KiB or 2GB"),
         (&["produce", "--linger", "5"], "5ms"),
         (&["consume", "--p99", "5ms"], "quire bench end-to-end"),
+        (&["produce", "--p99", "5ms", "--headroom"], "--rate"),
         (&["produce", "--kafka", "localhost"], "HOST:PORT"),
         (&["produce", "--kafka", "localhost:1", "--profile", "dev"], "--command-config"),
     ] {
@@ -441,6 +452,7 @@ fn every_scenario_runs_over_kafkas_protocol() {
             (&run["verification"]["records"], &run["verification"]["is_clean"]),
             (&2000.into(), &true.into())
         );
+        assert_eq!(run["compressed_bytes_per_record"].is_number(), flags.contains(&"zstd"), "{flags:?}");
         assert!(
             report["title"].to_string().contains("1 Quire broker over Kafka's protocol"),
             "{}",
@@ -520,6 +532,7 @@ fn a_search_says_that_a_limit_cannot_be_kept() {
         (&report["search"]["is_carried"], &report["search"]["highest_rate"]),
         (&false.into(), &Value::Null)
     );
+    assert_eq!(report["search"]["flat_out_rate"], Value::Null, "no other load was sent");
     assert!(fs::read_to_string(&page).expect("it was written").contains("Latency against rate"));
     assert!(
         home.stdout(&["bench", "compare", path(&page)])

@@ -97,6 +97,7 @@ struct ReportJson<'a> {
     repetitions: usize,
     failed: u64,
     is_clean: Option<bool>,
+    faults: &'a [String],
     highest_rate: Option<f64>,
 }
 
@@ -126,6 +127,7 @@ impl<'a> ComparisonJson<'a> {
             repetitions: report.runs.len(),
             failed: report.summary.failed,
             is_clean: report.summary.is_clean,
+            faults: &report.summary.faults,
             highest_rate: report.search.as_ref().and_then(|search| search.highest_rate),
         });
         let settings = setting::differing(reports).into_iter();

@@ -58,7 +58,7 @@ fn format_searches(reports: &[Report], palette: Palette) -> String {
     let mut lines = String::new();
     for (index, (report, ratio)) in reports.iter().zip(super::highest_rate_ratios(reports)).enumerate() {
         for line in verdict::describe_search(report) {
-            lines.push_str(&format!("{}  {line}\n", palette.bold(&report_label(index))));
+            lines.push_str(&format!("{}  {}\n", palette.bold(&report_label(index)), printable(&line)));
         }
         if let Some(ratio) = ratio {
             lines.push_str(&format!(
@@ -90,7 +90,17 @@ fn format_report_entry(index: usize, file: &Path, report: &Report, palette: Pale
         about.push_str(&format!(", {}", printable(&network::format_network(network))));
     }
     let title = printable(&report.title);
-    format!("{}  {title}\n   {}{verified}{failed}\n", palette.bold(&report_label(index)), palette.dim(&about))
+    let faults = report
+        .summary
+        .faults
+        .iter()
+        .map(|fault| format!("   {}\n", palette.bad(&format!("FAILED: {}", printable(fault)))));
+    let faults = String::from_iter(faults);
+    format!(
+        "{}  {title}\n   {}{verified}{failed}\n{faults}",
+        palette.bold(&report_label(index)),
+        palette.dim(&about)
+    )
 }
 
 fn format_settings(differing: &[(&'static str, Vec<String>)], palette: Palette) -> String {
@@ -241,6 +251,13 @@ mod tests {
         assert_eq!(last[..4], ["F", "6", "185/s", "1.68×"], "{page}");
         let second = page.lines().find(|line| line.starts_with(" B")).expect("the second");
         assert!(second.contains("≈ 1.14×"), "{page}");
+    }
+
+    #[test]
+    fn a_failed_benchmark_is_named_as_failed() {
+        let mut report = sample::report("T", &[1.0]);
+        report.summary.faults = vec!["the rate was missed".to_owned()];
+        assert!(render(&[report]).contains("\n   FAILED: the rate was missed\n"));
     }
 
     #[test]

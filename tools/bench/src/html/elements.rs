@@ -8,7 +8,7 @@ use quire_protocol::Timestamp;
 
 use crate::figure::{FigureValues, REPETITIONS_MIN, Unit};
 use crate::report::Report;
-use crate::{network, setting};
+use crate::{network, setting, verdict};
 
 /// Shows when a report was measured, and how far its figures can be trusted.
 pub fn badges(report: &Report) -> Html {
@@ -28,9 +28,7 @@ pub fn badges(report: &Report) -> Html {
                 0 => { span.badge.neutral { "no record failed" } }
                 failed => { span.badge.bad { "✗ " (counted(failed, "record")) " failed" } }
             }
-            @if report.summary.failed == 0 && report.summary.is_clean != Some(false) {
-                @for fault in &report.summary.faults { span.badge.bad { "✗ " (text(fault)) } }
-            }
+            @for fault in verdict::load_faults(report) { span.badge.bad { "✗ " (text(&fault)) } }
             @if let Some(path) = &report.network { span.badge.neutral { (text(&network::format_network(path))) } }
         }
     }

@@ -42,11 +42,11 @@ pub fn section(reports: &[Report]) -> Html {
 
     html! {
         @if !chart.lines.is_empty() {
-            h2 { "The highest rate" }
+            h2 { "The verdict" }
             @for (index, report) in reports.iter().enumerate() {
                 @for line in verdict::describe_search(report) { p { strong { (prefix(index)) } (text(&line)) } }
             }
-            (chart.figure("Latency against rate", "at each rate in records a second, a bar from the p50 to the p99"))
+            (chart.figure("Latency against rate", "at each rate in records a second, a bar from the p50 to the worst p99"))
         }
     }
 }

@@ -10,13 +10,14 @@ use crate::report::{Report, Verification};
 use crate::setting;
 
 /// Each tile's figure, and the label and key of a second figure below it.
-const TILES: [(&str, &str, &str); 9] = [
+const TILES: [(&str, &str, &str); 10] = [
     ("produced_records_per_second", "", "produced_bytes_per_second"),
     ("consumed_records_per_second", "", "consumed_bytes_per_second"),
     ("acknowledgement_p50_us", "", ""),
     ("acknowledgement_p99_us", "p99.9 ", "acknowledgement_p999_us"),
     ("end_to_end_p50_us", "", ""),
     ("end_to_end_p99_us", "p99.9 ", "end_to_end_p999_us"),
+    ("compression_ratio", "a record ", "compressed_bytes_per_record"),
     ("broker_cpu_seconds_per_gb", "client ", "client_cpu_seconds_per_gb"),
     ("broker_memory_bytes_max", "without files ", "broker_anonymous_bytes_max"),
     ("syncs_per_batch", "a record ", "syncs_per_record"),

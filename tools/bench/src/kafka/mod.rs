@@ -8,6 +8,7 @@
 pub mod consumer;
 pub mod producer;
 mod properties;
+mod security;
 mod topics;
 
 use std::collections::BTreeMap;
@@ -28,7 +29,7 @@ use quire_kafka::{Client, ClientError, Stage, TlsProblem, broker_addresses};
 use tokio::time::{Instant, sleep};
 
 use crate::load::layout::Topics;
-use properties::Security;
+use security::Security;
 
 /// How long retriable errors may last. Kafka's default `request.timeout.ms` is as long.
 const RETRY_TIME_MAX: Duration = Duration::from_secs(30);
@@ -149,12 +150,27 @@ impl KafkaCluster {
     }
 
     async fn metadata(&self, names: &[Arc<str>]) -> Result<MetadataResponse, KafkaError> {
-        let topics =
-            names.iter().map(|name| MetadataRequestTopic::default().with_name(Some(topic_name(name))));
-        let request = MetadataRequest::default()
-            .with_topics(Some(topics.collect()))
-            .with_allow_auto_topic_creation(false);
-        Ok(self.connect_to_any().await?.call(request).await?)
+        Ok(self.connect_to_any().await?.call(metadata_request(names)).await?)
+    }
+
+    /// Returns the number of in-sync replicas of each partition. `connection` is kept for the next call, unless this one fails.
+    pub(crate) async fn count_in_sync(
+        &self,
+        connection: &mut Option<Client>,
+        names: &[Arc<str>],
+    ) -> Result<Vec<usize>, KafkaError> {
+        let mut client = match connection.take() {
+            Some(client) => client,
+            None => self.connect_to_any().await?,
+        };
+        let metadata = client.call(metadata_request(names)).await?;
+        *connection = Some(client);
+        Ok(metadata
+            .topics
+            .iter()
+            .flat_map(|topic| &topic.partitions)
+            .map(|partition| partition.isr_nodes.len())
+            .collect())
     }
 
     /// Connects to the leaders of the partitions with these numbers.
@@ -240,6 +256,11 @@ fn check(code: i16, subject: &str) -> Result<(), KafkaError> {
     }
 }
 
+fn metadata_request(names: &[Arc<str>]) -> MetadataRequest {
+    let topics = names.iter().map(|name| MetadataRequestTopic::default().with_name(Some(topic_name(name))));
+    MetadataRequest::default().with_topics(Some(topics.collect())).with_allow_auto_topic_creation(false)
+}
+
 fn topic_name(name: &str) -> TopicName {
     TopicName(StrBytes::from_string(name.to_owned()))
 }
@@ -270,7 +291,7 @@ fn advise(error: &ClientError) -> &'static str {
         }
         ClientError::Tls(TlsProblem::Name, _) => "use a host name that the broker's certificate has",
         ClientError::Login(_) | ClientError::Mechanism { .. } => {
-            "check sasl.mechanism and sasl.jaas.config in --command-config"
+            "check sasl.mechanism, and sasl.jaas.config or sasl.username and sasl.password in --command-config"
         }
         _ => {
             "if the listener needs TLS or a login, give a client's properties file with --command-config, and check its security.protocol"

@@ -18,6 +18,7 @@ use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProdu
 use kafka_protocol::messages::{InitProducerIdRequest, ProduceRequest, ProduceResponse};
 use quire_client::{Acks, Compression, PartitionIndex, Record};
 use quire_command::time;
+use quire_kafka::Progress;
 use quire_protocol::batch::{BatchBuilder, ProducerIdentity};
 use quire_protocol::ids::{ProducerEpoch, ProducerId, Sequence};
 use quire_protocol::key_hash::KeyHash;
@@ -29,6 +30,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::{KafkaCluster, KafkaError, Leader, RETRY_TIME_MAX, Retries, by_topic, check, index_of, retry};
 use crate::load::layout::Topics;
+use crate::measure::BatchTotals;
 
 /// A broker remembers this many batches of a producer in each partition.
 const REQUESTS_IN_FLIGHT_MAX: usize = 5;
@@ -67,6 +69,7 @@ struct Shared {
     options: ProducerOptions,
     identity: Option<ProducerIdentity>,
     queues: Mutex<Queues>,
+    encoded: Mutex<BatchTotals>,
     /// Signals free memory, or a failure.
     room: Notify,
 }
@@ -157,6 +160,7 @@ impl KafkaProducer {
             options,
             identity,
             queues: Mutex::new(queues),
+            encoded: Mutex::default(),
             room: Notify::new(),
         });
         let sending = Arc::clone(&shared);
@@ -165,6 +169,11 @@ impl KafkaProducer {
             sending.fail(&error);
         });
         Ok(KafkaProducer { shared, sender })
+    }
+
+    /// Returns the totals of the batches that were sent. A batch that was sent again counts once.
+    pub fn encoded_batches(&self) -> BatchTotals {
+        *lock(&self.shared.encoded)
     }
 
     /// Waits for memory, and adds a record to a batch of the topic with this number. Returns the number of its partition.
@@ -277,12 +286,16 @@ impl Shared {
         let mut client = leader.client;
         let version = client.version::<ProduceRequest>()?;
         let wake = Arc::clone(&lock(&self.queues).routes[route].wake);
-        // The partitions of each request, and the time by which its response must begin.
-        let mut in_flight = VecDeque::<(Vec<u32>, Instant)>::new();
-        let mut timer = pin!(sleep_until(Instant::now()));
+        // The partitions of each request.
+        let mut in_flight = VecDeque::<Vec<u32>>::new();
+        // The time by which the next response must begin, while one is awaited.
+        let mut response_due = Instant::now();
+        let mut timer = pin!(sleep_until(response_due));
         loop {
-            let may_send =
-                in_flight.is_empty() || in_flight.len() < REQUESTS_IN_FLIGHT_MAX && !client.is_renewal_due();
+            // As in Java's producer, batches keep filling until the socket has taken the previous request.
+            let may_send = !client.is_writing()
+                && (in_flight.is_empty()
+                    || in_flight.len() < REQUESTS_IN_FLIGHT_MAX && !client.is_renewal_due());
             let (batches, lingers_until) = if may_send { self.take_due(route) } else { Default::default() };
             if !batches.is_empty() {
                 let lanes = Vec::from_iter(batches.iter().map(|batch| batch.lane));
@@ -290,30 +303,37 @@ impl Shared {
                 if self.options.acks == Acks::None {
                     client.send_unanswered(&request, version).await?;
                     self.acknowledge(&lanes);
-                } else {
-                    client.submit(&request, version).await?;
-                    in_flight.push_back((lanes, Instant::now() + RETRY_TIME_MAX));
+                    continue;
                 }
+                client.submit(&request, version).await?;
+                if in_flight.is_empty() {
+                    response_due = Instant::now() + RETRY_TIME_MAX;
+                }
+                in_flight.push_back(lanes);
                 continue;
             }
 
-            let response_due = in_flight.front().map(|(_, due)| *due);
-            let deadline = lingers_until.into_iter().chain(response_due).min();
-            if let Some(deadline) = deadline {
+            let is_waiting = !in_flight.is_empty() || client.is_writing();
+            let deadline = lingers_until.into_iter().chain(is_waiting.then_some(response_due)).min();
+            if let Some(deadline) = deadline.filter(|deadline| *deadline != timer.deadline()) {
                 timer.as_mut().reset(deadline);
             }
             tokio::select! {
                 biased;
-                arrived = client.wait_for_response(), if !in_flight.is_empty() => {
-                    arrived?;
-                    let response = client.next_response::<ProduceRequest>(version).await?;
-                    let (lanes, _) = in_flight.pop_front().expect("a request is in flight");
-                    self.check_response(&response, lanes.len())?;
-                    self.acknowledge(&lanes);
+                progress = client.advance(), if is_waiting => {
+                    if progress? == Progress::ResponseBegan {
+                        let response = client.next_response::<ProduceRequest>(version).await?;
+                        let lanes = in_flight.pop_front().ok_or_else(|| KafkaError::fatal("a broker has responded to no request"))?;
+                        self.check_response(&response, lanes.len())?;
+                        self.acknowledge(&lanes);
+                        // Kafka reads nothing from a connection while it throttles it.
+                        let pause = Duration::from_millis(response.throttle_time_ms.max(0) as u64);
+                        response_due = Instant::now() + pause + RETRY_TIME_MAX;
+                    }
                 }
                 () = wake.notified(), if may_send => {}
                 () = &mut timer, if deadline.is_some() => {
-                    if deadline == response_due {
+                    if is_waiting && deadline == Some(response_due) {
                         return Err(KafkaError::fatal(format!("a broker has not responded in {} s", RETRY_TIME_MAX.as_secs())));
                     }
                 }
@@ -352,7 +372,11 @@ impl Shared {
         for DueBatch { lane, unencoded, outcome } in batches {
             if let Some((builder, sequence)) = unencoded {
                 let numbering = self.identity.map(|identity| (identity, sequence));
+                let records = builder.len() as u64;
                 let encoded = builder.finish_numbered(numbering).map_err(KafkaError::fatal)?;
+                let totals = &mut *lock(&self.encoded);
+                totals.records += records;
+                totals.bytes += encoded.len() as u64;
                 outcome.encoded.set(encoded).expect("a batch is encoded once");
             }
             let partition = PartitionProduceData::default().with_index(index_of(&self.topics, lane));

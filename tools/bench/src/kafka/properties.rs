@@ -1,215 +1,172 @@
-//! Reads the TLS and SASL settings of a Kafka client's properties file, with the names of Java's client or of librdkafka.
+//! Parses a Kafka client's properties file as the tool that it was written for does.
 //!
-//! The benchmark's flags describe the load, so other properties are ignored. No error quotes a value that may be a secret.
+//! In Java's syntax (`Properties.load`) a backslash begins an escape or continues the line. librdkafka has no file format, and its tools
+//! follow kcat, where a backslash is part of the value. A file is kcat's if kcat accepts its lines, and if its names say so.
 
-use std::collections::HashMap;
-use std::path::Path;
-use std::sync::Arc;
+use quire_protocol::text;
 
-use quire_base::tls::{self, ClientConfig};
-use quire_base::whole_file;
-use quire_command::failure::Failure;
-use quire_kafka::{Login, SaslMechanism, printable};
-use quire_protocol::{limits, pem};
+/// Only librdkafka has names with these beginnings.
+const LIBRDKAFKA_NAMES: [&str; 7] = [
+    "sasl.username",
+    "sasl.password",
+    "sasl.mechanisms",
+    "ssl.ca.",
+    "ssl.certificate.",
+    "ssl.key.location",
+    "ssl.key.pem",
+];
+/// Only Java's client has names with these beginnings.
+const JAVA_NAMES: [&str; 2] = ["sasl.jaas.config", "ssl.truststore."];
+const JAVA_BLANKS: [char; 3] = [' ', '\t', '\x0c'];
 
-/// How a client encrypts its connections and logs in.
-#[derive(Default)]
-pub(super) struct Security {
-    pub(super) tls: Option<Arc<ClientConfig>>,
-    pub(super) login: Option<Login>,
-}
-
-struct Properties(HashMap<String, String>);
-
-impl Security {
-    pub(super) fn read(path: &Path) -> Result<Security, Failure> {
-        let text = whole_file::read_text(path, limits::PEM_FILE_BYTES_MAX)
-            .map_err(|error| Failure::file(path, &error))?;
-        Security::parse(&text).map_err(|why| Failure::usage(format!("{}: {why}", path.display())))
-    }
-
-    fn parse(text: &str) -> Result<Security, String> {
-        // The library reads Latin-1, as Java does. Escapes carry all other characters through it.
-        let escaped = text.encode_utf16().map(|unit| match u8::try_from(unit) {
-            Ok(byte) if byte.is_ascii() => char::from(byte).to_string(),
-            _ => format!("\\u{unit:04x}"),
-        });
-        let properties = java_properties::read(String::from_iter(escaped).as_bytes())
-            .map(Properties)
-            .map_err(|error| format!("line {} is not a property", error.line_number().unwrap_or(1)))?;
-
-        let protocol = properties.first(&["security.protocol"]).unwrap_or("PLAINTEXT").to_uppercase();
-        let (has_login, has_tls) = match &*protocol {
-            "PLAINTEXT" => (false, false),
-            "SSL" => (false, true),
-            "SASL_PLAINTEXT" => (true, false),
-            "SASL_SSL" => (true, true),
-            _ => {
-                return Err("security.protocol must be PLAINTEXT, SSL, SASL_PLAINTEXT or SASL_SSL".to_owned());
-            }
-        };
-        Ok(Security {
-            tls: has_tls.then(|| properties.tls()).transpose()?,
-            login: has_login.then(|| properties.login()).transpose()?,
-        })
-    }
-}
+/// The names and values of a file, in its order.
+pub(super) struct Properties(Vec<(String, String)>);
 
 impl Properties {
-    fn first(&self, keys: &[&str]) -> Option<&str> {
-        keys.iter()
-            .filter_map(|key| self.0.get(*key))
-            .map(|value| value.trim())
-            .find(|value| !value.is_empty())
-    }
-
-    fn tls(&self) -> Result<Arc<ClientConfig>, String> {
-        let certificates =
-            |texts, files| self.pem(texts, files, pem::parse_certificates, tls::read_certificates);
-        let authorities = certificates(
-            &["ssl.truststore.certificates", "ssl.ca.pem"],
-            &["ssl.truststore.location", "ssl.ca.location"],
-        )?;
-        let chain = certificates(
-            &["ssl.keystore.certificate.chain", "ssl.certificate.pem"],
-            &["ssl.keystore.location", "ssl.certificate.location"],
-        )?;
-        let key_files = ["ssl.keystore.location", "ssl.key.location"];
-        let key =
-            self.pem(&["ssl.keystore.key", "ssl.key.pem"], &key_files, pem::parse_key, tls::read_key)?;
-
-        if chain.is_some() != key.is_some() {
-            return Err("a client certificate and its key must be given together".to_owned());
-        }
-        tls::client_config_from(authorities, chain.zip(key))
-            .map_err(|error| format!("the client certificate cannot be used: {error}"))
-    }
-
-    /// Reads PEM from the first of the properties `texts`, or else from the file that one of `files` names.
-    fn pem<T>(
-        &self,
-        texts: &[&'static str],
-        files: &[&'static str],
-        parse: fn(&str) -> Result<T, pem::PemError>,
-        read: fn(&Path) -> std::io::Result<T>,
-    ) -> Result<Option<T>, String> {
-        let first = |keys: &[&'static str]| keys.iter().find_map(|key| Some((*key, self.first(&[key])?)));
-        match (first(texts), first(files)) {
-            (Some((key, text)), _) => {
-                parse(&restore_line_breaks(text)).map(Some).map_err(|error| format!("{key} {error}"))
-            }
-            (None, Some((key, file))) => read(Path::new(file))
-                .map(Some)
-                .map_err(|error| format!("cannot use {key} {}: {error}", printable(file))),
-            (None, None) => Ok(None),
-        }
-    }
-
-    fn login(&self) -> Result<Login, String> {
-        let name = self.first(&["sasl.mechanism", "sasl.mechanisms"]).unwrap_or("GSSAPI");
-        let mechanism =
-            SaslMechanism::ALL.into_iter().find(|mechanism| mechanism.name().eq_ignore_ascii_case(name));
-        let mechanism = mechanism.ok_or_else(|| {
-            format!(
-                "sasl.mechanism is {}, and the benchmark logs in with PLAIN, SCRAM-SHA-256 or SCRAM-SHA-512",
-                printable(name)
-            )
-        })?;
-
-        let option = |name: &str| {
-            let from_jaas = self.first(&["sasl.jaas.config"]).and_then(|jaas| jaas_option(jaas, name));
-            let value = from_jaas.or_else(|| self.first(&[&format!("sasl.{name}")]).map(str::to_owned));
-            value.ok_or_else(|| format!("sasl.jaas.config has no {name}, and there is no sasl.{name}"))
+    /// No error quotes the file.
+    pub(super) fn parse(bytes: &[u8]) -> Result<Properties, String> {
+        let text = match text::decode(bytes) {
+            Ok(text) => text,
+            Err(error) if bytes.contains(&0) => return Err(format!("it {error}")),
+            // Java writes Latin-1.
+            Err(_) => bytes.iter().copied().map(char::from).collect(),
         };
-        Ok(Login { mechanism, user: option("username")?, password: option("password")? })
-    }
-}
-
-/// A property that continues over several lines loses its line breaks, which Java's client does not need.
-fn restore_line_breaks(text: &str) -> String {
-    let parts = text.split("-----").enumerate().map(|(index, part)| match index % 2 {
-        1 => format!("\n-----{part}-----\n"),
-        _ => Vec::from_iter(part.split_whitespace()).join("\n"),
-    });
-    String::from_iter(parts).replace("\n\n", "\n")
-}
-
-/// Returns an option of a JAAS entry, such as `Module required username="name" password='secret';`.
-fn jaas_option(entry: &str, name: &str) -> Option<String> {
-    let is_separator = |c: char| c.is_whitespace() || c == ';';
-    let mut tokens = Vec::new();
-    let mut chars = entry.chars().peekable();
-    while let Some(first) = chars.next() {
-        let mut token = String::new();
-        match first {
-            '"' | '\'' => {
-                while let Some(c) = chars.next().filter(|c| *c != first) {
-                    token.extend(if c == '\\' { chars.next() } else { Some(c) });
-                }
-            }
-            '=' => token.push(first),
-            _ if is_separator(first) => continue,
-            _ => {
-                token.push(first);
-                token.extend(std::iter::from_fn(|| chars.next_if(|c| !is_separator(*c) && *c != '=')));
-            }
+        match Properties::of_kcat(&text) {
+            Some(kcat) if kcat.has_any(&LIBRDKAFKA_NAMES) && !kcat.has_any(&JAVA_NAMES) => Ok(kcat),
+            _ => Properties::of_java(&text),
         }
-        tokens.push(token);
     }
 
-    // The module's name and its flag come first.
-    let options = tokens.get(2..)?.as_chunks::<3>().0;
-    options.iter().find(|[key, equals, _]| key == name && equals == "=").map(|[_, _, value]| value.clone())
+    /// Returns the last value that one of these names was given, unless it is empty. Both clients trim their values.
+    pub(super) fn value(&self, names: &[&str]) -> Option<&str> {
+        let (_, value) = self.0.iter().rfind(|(name, _)| names.contains(&name.as_str()))?;
+        Some(value.trim_ascii()).filter(|value| !value.is_empty())
+    }
+
+    pub(super) fn entries(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.0.iter().map(|(name, value)| (name.as_str(), value.as_str()))
+    }
+
+    fn has_any(&self, beginnings: &[&str]) -> bool {
+        self.entries().any(|(name, _)| beginnings.iter().any(|beginning| name.starts_with(beginning)))
+    }
+
+    /// Returns `None` if kcat would refuse a line.
+    fn of_kcat(text: &str) -> Option<Properties> {
+        let lines =
+            text.lines().map(str::trim_ascii).filter(|line| !line.is_empty() && !line.starts_with('#'));
+        let entries = lines.map(|line| {
+            // These are the only two escapes that kcat removes.
+            let line = line.replace("\\:", ":").replace("\\=", "=");
+            let (name, value) = line.split_once('=')?;
+            let is_name =
+                name.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'_'));
+            is_name.then(|| (name.to_owned(), value.to_owned()))
+        });
+        entries.collect::<Option<_>>().map(Properties)
+    }
+
+    fn of_java(text: &str) -> Result<Properties, String> {
+        let text = text.replace("\r\n", "\n");
+        let mut lines = text.split(['\n', '\r']).map(|line| line.trim_start_matches(JAVA_BLANKS)).zip(1u32..);
+        let mut entries = Vec::new();
+        while let Some((first, number)) = lines.next() {
+            if first.is_empty() || first.starts_with(['#', '!']) {
+                continue;
+            }
+
+            let mut line = first.to_owned();
+            while line.bytes().rev().take_while(|byte| *byte == b'\\').count() % 2 == 1 {
+                line.pop();
+                line.extend(lines.next().map(|(next, _)| next));
+            }
+
+            let (name, value) = split_java_line(&line);
+            let entry = unescape(name).zip(unescape(value));
+            entries
+                .push(entry.ok_or_else(|| format!("line {number} has \\u without four hexadecimal digits"))?);
+        }
+        Ok(Properties(entries))
+    }
+}
+
+/// Splits a line at its first `=`, `:` or blank that is not escaped.
+fn split_java_line(line: &str) -> (&str, &str) {
+    let mut is_escaped = false;
+    for (at, c) in line.char_indices() {
+        if !is_escaped && (matches!(c, '=' | ':') || JAVA_BLANKS.contains(&c)) {
+            let rest = line[at..].trim_start_matches(JAVA_BLANKS);
+            return (
+                &line[..at],
+                rest.strip_prefix(['=', ':']).unwrap_or(rest).trim_start_matches(JAVA_BLANKS),
+            );
+        }
+        is_escaped = !is_escaped && c == '\\';
+    }
+    (line, "")
+}
+
+/// Collects UTF-16, because two `\u` escapes can form one character. Returns `None` for an invalid one.
+fn unescape(text: &str) -> Option<String> {
+    let mut units = Vec::new();
+    let mut chars = text.chars();
+    while let Some(next) = chars.next() {
+        let meant = match next {
+            '\\' => match chars.next()? {
+                'u' => {
+                    units.push(
+                        (0..4).try_fold(0, |unit, _| Some(unit * 16 + chars.next()?.to_digit(16)? as u16))?,
+                    );
+                    continue;
+                }
+                't' => '\t',
+                'n' => '\n',
+                'r' => '\r',
+                'f' => '\x0c',
+                other => other,
+            },
+            plain => plain,
+        };
+        units.extend_from_slice(meant.encode_utf16(&mut [0; 2]));
+    }
+    Some(String::from_utf16_lossy(&units))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn login_of(text: &str) -> Result<(&'static str, String, String), String> {
-        let login = Security::parse(text)?.login.expect("the protocol has a login");
-        Ok((login.mechanism.name(), login.user, login.password))
+    fn value(bytes: impl AsRef<[u8]>, name: &str) -> Option<String> {
+        Properties::parse(bytes.as_ref()).expect("it is valid").value(&[name]).map(str::to_owned)
     }
 
     #[test]
-    fn logins_of_java_and_librdkafka_are_read() {
-        let java = "# a comment\r\nsecurity.protocol = SASL_PLAINTEXT\r\nsasl.mechanism: SCRAM-SHA-512\r\n\
-                    sasl.jaas.config=org.apache.kafka.common.security.scram.ScramLoginModule required \\\r\n  \
-                    password=\"p=\\\\\"username=x; ö\" \\\r\n  username = 'jörg';\r\n";
-        assert_eq!(login_of(java), Ok(("SCRAM-SHA-512", "jörg".into(), "p=\"username=x; ö".into())));
-
-        let librdkafka = "security.protocol=sasl_plaintext\nsasl.mechanisms=PLAIN\nsasl.username=app\nsasl.password=pencil\n";
-        assert_eq!(login_of(librdkafka), Ok(("PLAIN", "app".into(), "pencil".into())));
-    }
-
-    #[test]
-    fn errors_name_the_property_and_no_secret() {
-        for (text, expected) in [
-            ("security.protocol=TLS", "security.protocol must be"),
-            ("security.protocol=SASL_PLAINTEXT", "sasl.mechanism is GSSAPI"),
-            (
-                "security.protocol=SASL_PLAINTEXT\nsasl.mechanism=PLAIN\nsasl.jaas.config=M required password=secret;",
-                "has no username",
-            ),
-            ("security.protocol=SSL\nssl.keystore.key=secret", "ssl.keystore.key "),
-            (
-                "security.protocol=SSL\nssl.ca.location=/no/such/file",
-                "cannot use ssl.ca.location /no/such/file",
-            ),
-        ] {
-            let error = Security::parse(text).err().expect(text);
-            assert!(error.contains(expected) && !error.contains("secret"), "{error}");
+    fn a_backslash_in_kcats_file_is_part_of_the_value() {
+        for password in [r"example\Tq", "example-🙂", r"c:\users", r"ends\", "a=b #c"] {
+            let file = format!("# a comment\n sasl.password={password}\r\nsecurity.protocol=ssl\n");
+            assert_eq!(value(&file, "sasl.password").as_deref(), Some(password));
+            assert_eq!(value(&file, "security.protocol").as_deref(), Some("ssl"));
         }
+        assert_eq!(value(r"sasl.password=a\=b\:c", "sasl.password").as_deref(), Some("a=b:c"));
     }
 
     #[test]
-    fn pem_on_one_line_gets_its_line_breaks_back() {
-        let restored = restore_line_breaks(
-            "-----BEGIN A B----- eA eB -----END A B----- -----BEGIN C-----eC-----END C-----",
-        );
-        assert_eq!(
-            restored.trim(),
-            "-----BEGIN A B-----\neA\neB\n-----END A B-----\n-----BEGIN C-----\neC\n-----END C-----"
-        );
+    fn javas_separators_escapes_and_continuations_are_read() {
+        for (file, expected) in [
+            ("a b", "b"),
+            ("a\t: = b", "= b"),
+            ("a=old\ra=new", "new"),
+            ("! comment \\\na=b", "b"),
+            ("a=b\\\r\n   #c\\", "b#c"),
+            ("a=b\\\\\nc=d", "b\\"),
+            ("a\\=x=y\n\\u0061=\\T\\tq", "T\tq"),
+            (r"a=\ud83d\uDE42🙂", "🙂🙂"),
+            ("\u{feff}a=b", "b"),
+            ("sasl.jaas.config=x\nssl.ca.location=y\na=b\\\\c", "b\\c"),
+        ] {
+            assert_eq!(value(file, "a").as_deref(), Some(expected), "{file:?}");
+        }
+        assert_eq!(value(b"# gr\xf6\xdfer\na=j\xf6rg", "a").as_deref(), Some("jörg"));
+        assert!(Properties::parse(b"\na=\\u12").is_err_and(|why| why.starts_with("line 2 ")));
     }
 }

@@ -9,7 +9,7 @@ use tokio::time::timeout_at;
 use super::layout::Topics;
 use super::outstanding::{Outcomes, Outstanding, Sent};
 use super::sender::Sender;
-use crate::measure::{Clock, Meter, nanos};
+use crate::measure::{BatchTotals, Clock, Meter, nanos};
 use crate::pacer::DueSignal;
 use crate::payload::{Phase, RecordGenerator, RecordStamp};
 
@@ -123,6 +123,14 @@ impl LoadProducer {
     /// Returns the outcomes of the producer's records.
     pub fn outcomes(&self) -> &Outcomes {
         &self.outcomes
+    }
+
+    /// Returns the totals of the batches that were sent. Only a producer over Kafka's protocol counts them.
+    pub fn encoded_batches(&self) -> Option<BatchTotals> {
+        match &self.sender {
+            Sender::Kafka(producer) => Some(producer.encoded_batches()),
+            Sender::Native(..) => None,
+        }
     }
 
     /// Sends a phase's records and waits for each outcome, up to the phase's deadline. A non-retriable error ends the phase early.

@@ -229,7 +229,9 @@ impl RecordInput {
             _ => self.csv_delimiter.take().is_some_and(|delimiter| self.buffer.contains(&delimiter)),
         };
         let what = "this looks like CSV, and each line becomes a record, also a header";
-        is_csv.then(|| format!("{what}\n  for a record of each row: --input csv"))
+        let advice =
+            if self.invocation.reads_only_lines { "" } else { "\n  for a record of each row: --input csv" };
+        is_csv.then(|| format!("{what}{advice}"))
     }
 
     fn line_format_warning(&self, part: &str) -> Option<String> {
