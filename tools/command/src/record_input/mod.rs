@@ -7,13 +7,13 @@ mod outline;
 
 use std::io::{BufRead, ErrorKind};
 
+use crate::input_kind::Invocation;
+use crate::output::{one_line, thousands};
+use crate::schema::RecordPart;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
 use quire_client::moment;
-use quire_command::input_kind::Invocation;
-use quire_command::output::{one_line, thousands};
-use quire_command::schema::RecordPart;
 use quire_protocol::Timestamp;
 use quire_protocol::batch::{Header, Record};
 use quire_protocol::limits;
@@ -229,7 +229,9 @@ impl RecordInput {
             _ => self.csv_delimiter.take().is_some_and(|delimiter| self.buffer.contains(&delimiter)),
         };
         let what = "this looks like CSV, and each line becomes a record, also a header";
-        is_csv.then(|| format!("{what}\n  for a record of each row: --input csv"))
+        let advice =
+            if self.invocation.reads_only_lines { "" } else { "\n  for a record of each row: --input csv" };
+        is_csv.then(|| format!("{what}{advice}"))
     }
 
     fn line_format_warning(&self, part: &str) -> Option<String> {
