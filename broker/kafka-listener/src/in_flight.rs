@@ -26,7 +26,7 @@ type PendingResponse<'a> =
 
 #[derive(Default)]
 pub(super) struct InFlight<'a> {
-    produces: VecDeque<(PendingProduce<'a>, RequestMeter<'a>)>,
+    produces: VecDeque<(Box<PendingProduce<'a>>, RequestMeter<'a>)>,
     /// The total length of `produces`.
     produce_bytes: usize,
     /// How many of the oldest Produce requests have passed their deadlines.
@@ -74,7 +74,7 @@ impl<'a> InFlight<'a> {
         if overlaps { PipelineAdmission::Produce } else { PipelineAdmission::None }
     }
 
-    pub(super) fn push_produce(&mut self, request: PendingProduce<'a>, meter: RequestMeter<'a>) {
+    pub(super) fn push_produce(&mut self, request: Box<PendingProduce<'a>>, meter: RequestMeter<'a>) {
         assert!(self.other.is_none(), "only Produce requests overlap");
         self.produce_bytes += meter.len;
         self.produces.push_back((request, meter));

@@ -61,12 +61,14 @@ pub(super) struct PendingProduce<'a> {
 }
 
 /// Queues every batch at its shard. The unread bytes of a long request come from `from`.
+///
+/// The result is boxed, because one allocation costs less than copying it on its way to the response.
 pub(super) async fn start_produce(
     client: &Client,
     request: Request,
     from: impl AsyncRead + Unpin,
     now: Instant,
-) -> Result<PendingProduce<'_>, CloseReason> {
+) -> Result<Box<PendingProduce<'_>>, CloseReason> {
     if request.is_streamed() {
         // Boxed, to keep the future of every connection small.
         return Box::pin(streamed::receive(client, &request, from)).await;
@@ -88,7 +90,7 @@ fn supported_header(request: &Request) -> Result<RequestHeader, CloseReason> {
 }
 
 impl<'a> PendingProduce<'a> {
-    fn parse(client: &'a Client, request: Request, now: Instant) -> Result<PendingProduce<'a>, CloseReason> {
+    fn parse(client: &'a Client, request: Request, now: Instant) -> Result<Box<Self>, CloseReason> {
         let head = supported_header(&request)?;
         let mut message = request::parse(request.body, head.version).ok_or_else(|| {
             CloseReason::rejected(format!("malformed Produce request, version {}", head.version))
@@ -103,12 +105,7 @@ impl<'a> PendingProduce<'a> {
         Ok(PendingProduce::new(client, head, message, now))
     }
 
-    fn new(
-        client: &'a Client,
-        head: RequestHeader,
-        message: ParsedProduce,
-        now: Instant,
-    ) -> PendingProduce<'a> {
+    fn new(client: &'a Client, head: RequestHeader, message: ParsedProduce, now: Instant) -> Box<Self> {
         let acks = match message.acks {
             -1 => Some(Acks::All),
             0 => Some(Acks::None),
@@ -117,7 +114,7 @@ impl<'a> PendingProduce<'a> {
         };
 
         lock(&client.rejected_batches).expire(now);
-        PendingProduce {
+        Box::new(PendingProduce {
             client,
             head,
             acks,
@@ -132,7 +129,7 @@ impl<'a> PendingProduce<'a> {
             topics: message.topics,
             traces: Vec::new(),
             record_errors_left: limits::RECORD_ERRORS_MAX,
-        }
+        })
     }
 
     /// Checks the batches of the topics from this position on, and queues those that pass.
@@ -191,7 +188,7 @@ impl<'a> PendingProduce<'a> {
     }
 
     /// Encodes the response from the replies so far. It is empty if the request has none (`acks=0`).
-    pub(super) fn respond(mut self, now: Instant) -> Result<(BytesMut, ErrorCodes), CloseReason> {
+    pub(super) fn respond(mut self: Box<Self>, now: Instant) -> Result<(BytesMut, ErrorCodes), CloseReason> {
         let mut replies = self.replies.take();
         assert_eq!(replies.len(), self.queued, "each queued batch has a slot for its reply");
         self.transaction.explain(&mut replies);

@@ -41,7 +41,7 @@ pub(super) async fn receive<'a>(
     client: &'a Client,
     request: &Request,
     from: impl AsyncRead + Unpin,
-) -> Result<PendingProduce<'a>, CloseReason> {
+) -> Result<Box<PendingProduce<'a>>, CloseReason> {
     let stopped = async {
         client.caller.context.stopping.clone().wait_for_stop().await;
         // A client without a response sends the appended batches again, so a request gets a moment to finish.
@@ -57,7 +57,7 @@ async fn receive_parts<'a>(
     client: &'a Client,
     request: &Request,
     from: impl AsyncRead + Unpin,
-) -> Result<PendingProduce<'a>, CloseReason> {
+) -> Result<Box<PendingProduce<'a>>, CloseReason> {
     let head = supported_header(request)?;
     let mut reader = StreamReader::new(client, head, from, request.unread);
     let mut pending = PendingProduce::new(client, head, reader.read_start().await?, Instant::now());

@@ -209,7 +209,8 @@ impl FetchedFrames {
     /// # Errors
     /// If one is not a whole frame of the seed's partition.
     pub fn split(seed: FrameSeed, mut bytes: Bytes) -> Result<FetchedFrames, FrameError> {
-        let mut frames = Vec::new();
+        // A frame of one small record has about 256 bytes. Larger messages have few frames, or can afford to grow the vector.
+        let mut frames = Vec::with_capacity((bytes.len() / 256).clamp(1, 16));
         while !bytes.is_empty() {
             frames.push(CheckedFrame::split_from(seed, &mut bytes)?);
         }
