@@ -9,8 +9,8 @@
 //! ```
 //! So the leader decides which of two runs copies a record, provided that both choose the same partition for it.
 //!
-//! Other producers can keep the condition from ever holding. After [`CONFLICTS_MAX`] conflicts with them alone, a batch goes without the
-//! condition. The run then reads the records before that batch, and reports copies of the same originals there.
+//! Other producers can keep the condition from ever holding, and so can a replay of another window. After too many conflicts, a batch
+//! goes without the condition. The run then reads the records before that batch, and reports copies of the same originals there.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::Arc;
@@ -25,7 +25,10 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
 use super::copied::{CopiedRecords, Origin, Search, origin_in};
 
+/// Consecutive conflicts without any copy from the source.
 const CONFLICTS_MAX: u32 = 4;
+/// Consecutive conflicts that remove no record from the batch. The limit is higher, because the other replay may be about to copy them.
+const CONFLICTS_WITHOUT_PROGRESS_MAX: u32 = 32;
 /// The records that wait for their appends, in all partitions. This also bounds the queues.
 const QUEUED_BYTES_MAX: usize = 32 << 20;
 
@@ -160,13 +163,15 @@ impl PartitionWriter {
     /// Finishes every record of the batch. After an error, the batch has the unfinished records.
     async fn append(&mut self, batch: &mut Vec<QueuedCopy>) -> Result<(), SendError> {
         let mut conflicts = 0;
+        let mut conflicts_without_progress = 0;
         let (offsets, repeats) = loop {
             for copy in batch.extract_if(.., |copy| self.others.has(copy.origin, copy.record.key.as_deref()))
             {
                 copy.finish(Ok(Arrival::CopiedMeanwhile));
+                conflicts_without_progress = 0;
             }
             let Some(first) = batch.first() else { return Ok(()) };
-            if conflicts == CONFLICTS_MAX {
+            if conflicts == CONFLICTS_MAX || conflicts_without_progress == CONFLICTS_WITHOUT_PROGRESS_MAX {
                 break self.append_unconditionally(batch).await?;
             }
 
@@ -181,6 +186,7 @@ impl PartitionWriter {
                 Err(SendIfError::Conflict { current, .. }) => {
                     let copies = self.read_until(current.unwrap_or_default(), &[]).await?;
                     conflicts = if copies.is_empty() { conflicts + 1 } else { 0 };
+                    conflicts_without_progress += 1;
                 }
                 Err(SendIfError::Send(error) | SendIfError::OutcomeUnknown { cause: error, .. }) => {
                     return Err(error);
