@@ -122,6 +122,36 @@ pub fn render_needs(needs: &Needs) -> Html {
     }
 }
 
+/// Returns the warnings as a form field for [`check_warned`].
+pub fn encode_warnings(needs: &Needs) -> String {
+    Vec::from_iter(needs.warnings.iter().map(|warning| without_counts(warning))).join("\n")
+}
+
+/// Fails if the records have a reader that the preview has not named. `warned` is the preview's [`encode_warnings`].
+pub fn check_warned(warned: &str, needs: &Needs) -> Result<(), Failure> {
+    for warning in &needs.warnings {
+        let expected = without_counts(warning);
+        if !warned.lines().any(|shown| shown == expected) {
+            return Err(Failure::failed(format!(
+                "nothing was deleted, because this warning is new: {warning}"
+            ))
+            .hint("close this dialog and repeat the preview"));
+        }
+    }
+    Ok(())
+}
+
+/// Removes the numbers and their plurals, because a busy topic changes them between every preview and its confirmation.
+fn without_counts(warning: &str) -> String {
+    let words =
+        warning.split_whitespace().filter(|word| !word.chars().all(|c| c.is_ascii_digit() || c == ','));
+    let singulars = words.map(|word| match word {
+        "records" | "jobs" | "letters" | "partitions" | "warnings" => word.trim_end_matches('s'),
+        _ => word,
+    });
+    Vec::from_iter(singulars).join(" ")
+}
+
 async fn preview<C: Change>(
     State(context): State<Arc<Context>>,
     uri: axum::http::Uri,
@@ -201,6 +231,21 @@ fn encode(change: &impl Serialize) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_confirmation_accepts_other_counts_but_no_other_reader() {
+        let needs = |group: &str, records: &str| {
+            let mut needs = Needs::default();
+            needs.warnings.push(format!("group {group} would lose {records} of t"));
+            needs
+        };
+        let warned = encode_warnings(&needs("g1", "1 unread record"));
+
+        assert!(check_warned(&warned, &Needs::default()).is_ok());
+        assert!(check_warned(&warned, &needs("g1", "1,200 unread records")).is_ok());
+        assert!(check_warned(&warned, &needs("g2", "1 unread record")).is_err());
+        assert!(check_warned("", &needs("g1", "1 unread record")).is_err());
+    }
 
     #[test]
     fn a_preview_fails_if_its_confirmation_would_be_too_large() {

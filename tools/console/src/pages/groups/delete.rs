@@ -17,6 +17,9 @@ use crate::context::Context;
 pub struct DeleteGroup {
     #[serde(default)]
     pub name: String,
+    /// The preview's [`change::encode_warnings`].
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub warned: String,
 }
 
 impl Change for DeleteGroup {
@@ -24,6 +27,7 @@ impl Change for DeleteGroup {
 
     async fn preview(&mut self, context: &Arc<Context>) -> Result<Preview, Failure> {
         let plan = GroupDeletion::plan(&context.client, &self.name, &[]).await?;
+        self.warned = change::encode_warnings(&plan.needs);
         Ok(Preview {
             title: format!("Delete group {}?", self.name),
             effect: html! {
@@ -40,6 +44,9 @@ impl Change for DeleteGroup {
     }
 
     async fn apply(self, context: &Arc<Context>) -> Result<Outcome, Failure> {
+        let plan = GroupDeletion::plan(&context.client, &self.name, &[]).await?;
+        change::check_warned(&self.warned, &plan.needs)?;
+
         if let Err(error) = context.client.admin().delete_group(&self.name).await {
             return Err(delete_failure(&context.client, &self.name, error).await);
         }

@@ -88,7 +88,11 @@ pub async fn page(
     };
     let may = |operation| may_change(&context, operation, ResourceType::Group, &query.name);
     let (may_reset, may_delete) = tokio::join!(may(Operation::Read), may(Operation::Delete));
-    let delete = change::button(&context, &DeleteGroup { name: query.name.clone() }, "Delete group");
+    let delete = change::button(
+        &context,
+        &DeleteGroup { name: query.name.clone(), warned: String::new() },
+        "Delete group",
+    );
     let actions = html! {
         @if may_reset { div data-region="pause" { (regions.pause_button) } }
         @if may_delete { (delete) }

@@ -22,6 +22,9 @@ pub struct DeleteTopic {
     topic: String,
     #[serde(default)]
     topic_id: String,
+    /// The preview's [`change::encode_warnings`].
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    warned: String,
 }
 
 pub fn render_panel(context: &Context, topic: &str) -> Html {
@@ -53,6 +56,7 @@ impl Change for DeleteTopic {
             .sentences;
         let needs =
             needs::find(&context.client.admin(), Removal::Deletion, &[Records::all(&self.topic)]).await;
+        self.warned = change::encode_warnings(&needs);
         Ok(Preview {
             title: format!("Delete topic {}?", self.topic),
             effect: html! {
@@ -75,6 +79,10 @@ impl Change for DeleteTopic {
     }
 
     async fn apply(self, context: &Arc<Context>) -> Result<Outcome, Failure> {
+        let records = [Records::all(&self.topic)];
+        let needs = needs::find(&context.client.admin(), Removal::Deletion, &records).await;
+        change::check_warned(&self.warned, &needs)?;
+
         // The request names no id, so the check comes immediately before it.
         lookup::describe_same(context, &self.topic, &self.topic_id).await?;
         let deleted = context.client.admin().delete_topic(&self.topic).await;

@@ -6,6 +6,7 @@ use maud::{Html, html};
 use quire_client::{Offset, PartitionIndex, Position};
 use quire_command::failure::Failure;
 use quire_command::flags::PartitionRange;
+use quire_command::needs::{self, Records, Removal};
 use quire_command::output::{counted, thousands};
 use quire_command::position::PositionArg;
 use quire_command::topic::trim::TrimPlan;
@@ -34,6 +35,9 @@ pub struct TrimTopic {
     /// The result of the dry run, as JSON: pairs of a partition and its new log start offset.
     #[serde(default)]
     log_starts: String,
+    /// The preview's [`change::encode_warnings`].
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    warned: String,
 }
 
 pub fn render_panel(context: &Context, topic: &str) -> Html {
@@ -84,6 +88,7 @@ impl Change for TrimTopic {
         // Such a command deletes more each time, so it must ask.
         let is_relative = matches!(before, Position::BeforeEnd(_)) || plan.reaches_log_end();
         let needs = plan.find_needs(&context.client).await;
+        self.warned = change::encode_warnings(&needs);
         let effect = html! {
             @if changed.is_empty() {
                 p { "The trim would delete no records." }
@@ -121,6 +126,11 @@ impl Change for TrimTopic {
         let log_starts: Vec<(u32, u64)> = serde_json::from_str(&self.log_starts)
             .map_err(|_| Failure::usage("the trim has no dry run").hint("preview it first"))?;
         let before: Vec<_> = log_starts.iter().map(|at| (PartitionIndex(at.0), Offset(at.1))).collect();
+
+        let records = [Records::within(&self.topic, before.iter().map(|at| (at.0, Offset::ZERO..at.1)))];
+        let needs = needs::find(&context.client.admin(), Removal::Trim, &records).await;
+        change::check_warned(&self.warned, &needs)?;
+
         lookup::describe_same(context, &self.topic, &self.topic_id).await?;
         let trimmed = context.client.admin().trim_topic(&self.topic, before).await;
         let trimmed = trimmed.map_err(|error| connect::existing_topic_failure(&self.topic, error))?;
