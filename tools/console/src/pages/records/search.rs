@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use maud::{Html, html};
-use quire_client::{Timestamp, TopicDescription};
+use quire_client::{Position, Timestamp, TopicDescription};
 use quire_command::failure::Failure;
 use quire_command::output::{counted, thousands};
 use quire_command::time;
@@ -24,6 +24,7 @@ use crate::live::Update;
 
 const ROWS_PER_PAGE: usize = 50;
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
+const DAY_MS: i64 = 24 * 60 * 60 * 1000;
 
 /// The state of a search. It travels with the rows as the stream's cursor, so a reconnect repeats none.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -86,6 +87,7 @@ pub async fn run(
     let may_hide_records = !source.reading.is_uncommitted() && (state.has_gaps || !held.is_empty());
     let has_late_rows =
         state.earliest.zip(selection.start_time()).is_some_and(|(earliest, from)| Timestamp(earliest) < from);
+    let ends_at_midnight = matches!(selection.until, Position::Timestamp(until) if until.0 % DAY_MS == 0);
     let status = html! {
         @if query.is_search() {
             p {
@@ -105,6 +107,9 @@ pub async fn run(
             @let kind = html! { @if selection.after.is_some() { "older " } @if may_hide_records { "committed " } "records" };
             @if covers_topic && held.is_empty() { p { "The topic has no " (kind) "." } }
             @else { p { "No " (kind) " can be read in " (scope) "." } }
+        }
+        @if ends_at_midnight {
+            p.muted { "A date means its midnight in UTC. To include the day in Until, give the next date." }
         }
         @if has_late_rows {
             p.notice {
