@@ -13,7 +13,7 @@ from harness.processes import processor_seconds, reserve_address, run
 from harness.quire import Cluster, Standalone, binary
 
 from . import same_client
-from .bench import bench, latency_ms
+from .bench import bench, bench_through_failover, latency_ms
 from .brokers import Brokers, warm_memory
 from .rows import BATCH_BYTES, RECORD_BYTES, Figures, Row, Setup, per_gb
 
@@ -117,7 +117,7 @@ class QuireSide:
         number = next(self.failovers)
         load = ("--replicas", row.replicas, "--partitions", row.partitions, "--keys", 1000, "--rate", 1000, *transport_flags(side))
         with DefaultCluster(self.folder.with_name(f"failover-{number}")) as cluster, ThreadPoolExecutor(1) as pool:
-            producing = pool.submit(bench, cluster, "produce", *load, "--duration", f"{2 * KILL_AFTER_SECONDS}s")
+            producing = pool.submit(bench_through_failover, cluster, "produce", *load, "--duration", f"{2 * KILL_AFTER_SECONDS}s")
             time.sleep(KILL_AFTER_SECONDS)
             cluster.kill(cluster.BROKERS[number % len(cluster.BROKERS)])
             measured = producing.result()
