@@ -142,13 +142,16 @@ impl<'a> RequestMeter<'a> {
         request: &Request,
         now: Instant,
     ) -> RequestMeter<'a> {
-        let is_work = ![api::API_VERSIONS, api::METADATA].contains(&request.api.key);
+        let work = match request.api.key {
+            api::API_VERSIONS | api::METADATA => None,
+            _ => Some(slot.mark_busy()),
+        };
         let meter = RequestMeter {
             totals: &client.caller.context.metrics,
             api: &client.listener.metrics[&request.api.key],
             len: request.body_len(),
             started: now,
-            _work: is_work.then(|| slot.mark_busy()),
+            _work: work,
         };
         meter.count_received(request.body.len());
         meter

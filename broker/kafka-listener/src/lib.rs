@@ -5,6 +5,7 @@
 //! | `listener.rs` | accepts connections |
 //! | `handshake.rs`, `sasl.rs`, `scram.rs`, `oauthbearer.rs` | TLS and logins |
 //! | `connection.rs` | pipelines requests and writes responses in order |
+//! | `in_flight.rs` | the requests of a connection that await their responses |
 //! | `idle.rs` | decides how long a connection may be idle |
 //! | `frames.rs` | reads requests, within limits and memory budgets |
 //! | `throttle.rs` | holds back clients that exceed a quota |

@@ -92,8 +92,8 @@ fn supported_header(request: &Request) -> Result<RequestHeader, CloseReason> {
 impl<'a> PendingProduce<'a> {
     fn parse(client: &'a Client, request: Request, now: Instant) -> Result<Box<Self>, CloseReason> {
         let head = supported_header(&request)?;
-        let mut message = request::parse(request.body, head.version).ok_or_else(|| {
-            CloseReason::rejected(format!("malformed Produce request, version {}", head.version))
+        let mut message = request::parse(request.body, head.version).map_err(|why| {
+            CloseReason::rejected(format!("malformed Produce request, version {}: {why}", head.version))
         })?;
 
         // The batches share the request's buffer.

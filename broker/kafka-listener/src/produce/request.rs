@@ -1,6 +1,6 @@
 //! Parses a Produce request without copying its records: batches are modified in place in the receive buffer.
 //!
-//! No other request is as frequent, so this parser checks the request in the same pass. It accepts what the schema check accepts.
+//! No other request is as frequent, so this parser checks the request in the same pass. Its limits are those of the schema check.
 
 use std::borrow::Cow;
 use std::hash::{Hash, Hasher};
@@ -47,7 +47,7 @@ pub(crate) struct PartitionWrite {
     /// The records and their memory, until they are checked.
     pub bytes: BytesMut,
     pub(super) memory: Permit,
-    /// `None` once the batch is checked means that it is queued at its shard.
+    /// Why the batch was rejected. A checked batch without a rejection is queued at its shard.
     pub(super) rejection: Option<Rejection>,
     /// The partition, if the client may write to its topic.
     pub(super) id: Option<TopicPartition>,
@@ -74,14 +74,19 @@ impl Hash for ProduceTarget {
     }
 }
 
-/// Returns `None` if the request is malformed, or has too many elements for its length.
-pub(crate) fn parse(body: BytesMut, version: i16) -> Option<ParsedProduce> {
+/// The error says why the request is malformed.
+pub(crate) fn parse(body: BytesMut, version: i16) -> Result<ParsedProduce, &'static str> {
     let mut fields = FieldReader {
         allowance: Allowance::of_request(body.len()),
         body,
         at: 0,
         is_flexible: version >= schemas::PRODUCE.flexible_from,
+        fault: "a field is cut short or invalid",
     };
+    read_request(&mut fields, version).ok_or(fields.fault)
+}
+
+fn read_request(fields: &mut FieldReader, version: i16) -> Option<ParsedProduce> {
     let transactional_id = fields.read_text()?.filter(|id| !id.is_empty()).map(Arc::from);
     let acks = i16::from_be_bytes(fields.read_array()?);
     let timeout_ms = i32::from_be_bytes(fields.read_array()?);
@@ -118,12 +123,21 @@ struct FieldReader {
     at: usize,
     is_flexible: bool,
     allowance: Allowance,
+    /// Why a method has returned `None`.
+    fault: &'static str,
 }
 
 impl FieldReader {
     fn read_count<T>(&mut self) -> Option<usize> {
         let count = self.read_length()??;
-        (count <= self.body.len() - self.at && self.allowance.admits_list::<T>(count)).then_some(count)
+        if count > self.body.len() - self.at {
+            return None;
+        }
+        if !self.allowance.admits_list::<T>(count) {
+            self.fault = "it names too many topics and partitions";
+            return None;
+        }
+        Some(count)
     }
 
     /// Replaces invalid UTF-8, as Kafka does.
@@ -140,7 +154,12 @@ impl FieldReader {
         }
 
         // Kafka accepts no longer string, and the replacement can triple its length.
-        (len <= i16::MAX as usize).then(|| Some(String::from_utf8_lossy(bytes)))
+        let len_max = i16::MAX as usize;
+        if len > len_max {
+            return None;
+        }
+        let text = String::from_utf8_lossy(bytes);
+        (self.is_flexible || text.len() <= len_max).then_some(Some(text))
     }
 
     /// Null records are empty.

@@ -305,6 +305,7 @@ impl Feed {
         for &slot in &taken.forgotten {
             self.remove_slot(slot);
         }
+        let queued = self.queue.len();
         for (&slot, &bytes) in &taken.credit {
             match self.cursors.get_mut(&slot) {
                 Some(cursor) => {
@@ -319,13 +320,24 @@ impl Feed {
                 None => *self.early_credit.entry(slot).or_default() += bytes,
             }
         }
+        self.sort_queue_from(queued);
+
         for answer in taken.answers.drain(..) {
             self.on_message(answer, &find);
         }
+        let queued = self.queue.len();
         for slot in taken.moved.keys() {
             self.enqueue(*slot);
         }
+        self.sort_queue_from(queued);
         self.taken = taken;
+    }
+
+    /// The order of a hash map changes with its library, and a simulation's seed must replay the same run.
+    fn sort_queue_from(&mut self, first: usize) {
+        if self.queue.len() > first + 1 {
+            self.queue.make_contiguous()[first..].sort_unstable();
+        }
     }
 
     /// Returns whether frames wait for credit. If so, call [`Feed::take`] after [`Downlink::credit_added`] too.

@@ -139,7 +139,7 @@ fn produce_parser_agrees_with_the_decoder() {
         }
         let ours = produce::request::parse(bytes[..].into(), version);
         let Ok(bytes) = check_body(api, version, &bytes) else {
-            assert!(ours.is_none(), "version {version}: {bytes:?}");
+            assert!(ours.is_err(), "version {version}: {bytes:?}");
             continue;
         };
         let ours = ours.expect("it matches the schema");

@@ -52,7 +52,7 @@ async fn every_advertised_version_is_served_despite_damaged_requests() -> anyhow
         let mut body = random_message(api.schema, version, &mut random, true);
         let is_acks_none = api.name == "Produce"
             && super::produce::request::parse(body[..].into(), version)
-                .is_some_and(|request| request.acks == 0);
+                .is_ok_and(|request| request.acks == 0);
         assert_eq!(
             gets_response(address, api, version, &body).await,
             !is_acks_none,
