@@ -1,8 +1,8 @@
 //! Lets the high watermarks of a busy stream wait for its next frames, and share their packet.
 //!
-//! A producer that waits for its acknowledgement writes again at once. A packet for the high watermark alone would then be one of three in each
-//! round trip, and would wake the follower for nothing. A stream is *busy* if its last frames followed a high watermark within
-//! the delay. Other streams send each high watermark at once.
+//! A producer that waits for its acknowledgement writes again at once. A packet for the high watermark alone would then be one of three
+//! in each round trip, and would wake the follower for nothing. A stream is *busy* if its last frames followed a high watermark within the
+//! delay. Other streams send each high watermark at once.
 
 use std::time::Duration;
 
