@@ -31,6 +31,8 @@ WARM_UP_ROUNDS_MIN = 3
 WARM_UP_ROUNDS_MAX = 8
 # Kafka's rate for services that wait still rises after eight rounds.
 WAITING_WARM_UP_ROUNDS_MAX = 24
+# The side of `--released`. It is not in SIDE_NAMES, so the chart and the manual's tables omit it.
+RELEASED = "released"
 
 
 def main(parser: argparse.ArgumentParser, arguments: list[str]) -> None:
@@ -46,6 +48,8 @@ def main(parser: argparse.ArgumentParser, arguments: list[str]) -> None:
     results = read_results(file)
     file.with_suffix(".svg").write_text(chart.draw(results))
     print(format_table(results["figures"], {side: SIDE_NAMES[side] for side in measured_sides(results)}))
+    if options.released:
+        print(format_table(results["figures"], {"quire": "Quire", RELEASED: options.released.name}))
     for name, figures in results["figures"].items():
         for side, compiling in figures.get("compiling_percent", {}).items():
             if compiling["median"] >= WARM_COMPILING_PERCENT:
@@ -66,6 +70,7 @@ def parse_options(parser: argparse.ArgumentParser, arguments: list[str]) -> argp
     rows = [row.name for row in all_rows(1, 1)]
     parser.add_argument("--rows", type=names_of(rows), help=f"some of {', '.join(rows)} [default: all but the last two]")
     add_option(parser, "--sides", names_of(SIDE_NAMES), "quire,kafka", f"some of {', '.join(SIDE_NAMES)}")
+    parser.add_argument("--released", type=Path, metavar="QUIRE", help="also run this binary's brokers, under Kafka's clients")
     add_option(parser, "--rounds", at_least(1), 3, "rounds that count")
     until_warm = f"until its code is compiled, at most {WARM_UP_ROUNDS_MAX}, or {WAITING_WARM_UP_ROUNDS_MAX} for services that wait"
     parser.add_argument("--warm-up", type=at_least(0), help=f"rounds on Kafka before them [default: {until_warm}]")
@@ -110,9 +115,12 @@ def race(options: argparse.Namespace, rows: list[Row], folder: Path) -> None:
         try:
             with contextlib.ExitStack() as stack:
                 quire = QuireSide(folder / f"quire-{number}", setup, stack)
+                released = None
+                if options.released:
+                    released = QuireSide(folder / f"released-{number}", setup, stack, options.released.resolve())
                 kafka = KafkaSide(folder / f"kafka-{number}", setup, stack) if options.has_kafka else None
                 for row in group:
-                    race_row(options, row, quire, kafka, results)
+                    race_row(options, row, quire, released, kafka, results)
                     if measured_with != origin(results):
                         results["settings"]["rows"][row.name]["measured_with"] = measured_with
                         save_results(results, options.out)
@@ -124,14 +132,22 @@ def race(options: argparse.Namespace, rows: list[Row], folder: Path) -> None:
         sys.exit(f"the race failed; unfinished rows: {','.join(unfinished) or 'none'}")
 
 
-def race_row(options: argparse.Namespace, row: Row, quire: QuireSide, kafka: KafkaSide | None, results: Results) -> None:
+def race_row(
+    options: argparse.Namespace, row: Row, quire: QuireSide, released: QuireSide | None, kafka: KafkaSide | None, results: Results,
+) -> None:
     sides = row.sides(options.sides)
     warm_up = {side: warm_up_kafka(kafka, side, row, options.warm_up) for side in sides if kafka and side.startswith("kafka")}
     if any(side.startswith("quire") for side in sides):
         quire.warm_up(row)
+    # With its own client, Quire's side starts the brokers of the binary that runs the load.
+    if released and row.client != "own":
+        released.warm_up(row)
+        sides = [*sides, RELEASED]
     results["settings"]["rows"][row.name] = row._asdict() | {"warm_up_rounds": warm_up}
 
     def measure(side: str) -> Figures:
+        if released and side == RELEASED:
+            return released.measure(side, row)
         return (kafka if kafka and side.startswith("kafka") else quire).measure(side, row)
 
     rounds = Rounds()
