@@ -87,13 +87,31 @@ fn the_console_skips_the_copies_of_a_later_replay() {
     let shown = preview(
         &browser,
         "replay-into-topic",
-        "topic=t&from=2013-06-13&speed=1&into=copy&partitioner=murmur2",
+        "topic=t&from=2013-06-13&length=1h&speed=1&into=copy&partitioner=murmur2",
     );
     assert_responds(browser.confirm("replay-into-topic", &form_in(&shown)), "/jobs/1");
     dev.home.stdout(&words("replay t --into copy --partitioner murmur2 --skip-copied 0=0 --flat-out"));
 
     block_until("the job is done", || read_all(browser.send("GET", "/jobs/1", "")).contains(">done<"));
     assert_eq!(count_copies(&dev), 4);
+}
+
+#[test]
+fn a_dry_run_counts_the_records_that_the_copy_skips() {
+    let dev = dev_with_seconds(0..30);
+    let copy = "replay t --into copy --partitioner murmur2 --skip-copied 0=0 --flat-out";
+    dev.home.stdout(&words(&format!("{copy} -n 10")));
+    let (_, notes) = dev.home.output(&words(&format!("{copy} --dry-run")), 0);
+    assert!(notes.contains("skips 10 records"), "{notes}");
+
+    dev.home.stdout(&words("topic create table --config key.index.enable=true --partitions 1"));
+    dev.home.run_with_stdin(&words("produce table -k :"), "k1:newer\n");
+    let (_, notes) = dev.home.output(&words("replay t --into table --flat-out --dry-run"), 0);
+    assert!(notes.contains("leaves out 1 record,"), "{notes}");
+
+    dev.home.stdout(&words("topic trim copy --before end --yes"));
+    let refused = dev.home.expect_failure(&words(&format!("{copy} --dry-run")), 1);
+    assert!(refused.contains("deleted copies would be sent again"), "{refused}");
 }
 
 #[test]

@@ -16,6 +16,7 @@ use quire_command::flags::JsonArg;
 use quire_command::group::running::{describe_pause, find_paused};
 use quire_command::mirror::{by_source, find_read_only};
 use quire_command::output::{self, Align, Palette, Table, counted, thousands};
+use quire_protocol::release::OLDEST_SUPPORTED;
 use quire_protocol::{BrokerId, CollectBTree};
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -180,7 +181,9 @@ fn format_status(report: &ClusterReport, palette: Palette) -> String {
     );
     let is_upgrading = report.details.iter().any(|details| details.version != report.details[0].version);
     if is_upgrading || output::is_verbose() {
-        page.extend(report.feature_level.as_ref().map(feature_level));
+        let has_previous_release =
+            report.details.iter().any(|details| details.version == OLDEST_SUPPORTED.to_string());
+        page.extend(report.feature_level.as_ref().map(|level| feature_level(level, has_previous_release)));
     }
     for line in brokers::status_lines(report) {
         page.push_str(&match line {
@@ -191,8 +194,13 @@ fn format_status(report: &ClusterReport, palette: Palette) -> String {
     page
 }
 
-fn feature_level(level: &FeatureLevel) -> String {
-    let rollback = match &level.oldest_rollback {
+/// A broker of the previous release keeps the level from rising. But if that broker responds, it reports a rollback to its own predecessor.
+fn feature_level(level: &FeatureLevel, has_previous_release: bool) -> String {
+    let oldest = match has_previous_release {
+        true => Some(OLDEST_SUPPORTED.to_string()),
+        false => level.oldest_rollback.clone(),
+    };
+    let rollback = match oldest {
         Some(release) => {
             format!("a rollback may work as far as {release}; the manual lists its conditions")
         }
@@ -376,11 +384,12 @@ mod tests {
         let mut level = FeatureLevel::default();
         (level.supported, level.required) = (3, 2);
         assert_eq!(
-            feature_level(&level),
+            feature_level(&level, false),
             " feature level 3 supported, 2 required   a rollback is no longer possible\n"
         );
+        assert!(feature_level(&level, true).contains(&format!("as far as {OLDEST_SUPPORTED};")));
         level.oldest_rollback = Some("0.1.1".to_owned());
-        assert!(feature_level(&level).ends_with("as far as 0.1.1; the manual lists its conditions\n"));
+        assert!(feature_level(&level, false).ends_with("as far as 0.1.1; the manual lists its conditions\n"));
     }
 
     #[test]

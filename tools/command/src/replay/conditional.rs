@@ -10,7 +10,8 @@
 //! So the leader decides which of two runs copies a record, provided that both choose the same partition for it.
 //!
 //! Other producers can keep the condition from ever holding, and so can a replay of another window. After too many conflicts, a batch
-//! goes without the condition. The run then reads the records before that batch, and reports copies of the same originals there.
+//! goes without the condition. The run then reads the records before that batch. If it finds copies of the same originals there, it
+//! reports them and stops, because both runs would go on repeating each other.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::Arc;
@@ -25,10 +26,10 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
 use super::copied::{CopiedRecords, Origin, Search, origin_in};
 
-/// Consecutive conflicts without any copy from the source.
+/// Consecutive conflicts in a partition where no other replay of the source has written since the search.
 const CONFLICTS_MAX: u32 = 4;
-/// Consecutive conflicts that remove no record from the batch. The limit is higher, because the other replay may be about to copy them.
-const CONFLICTS_WITHOUT_PROGRESS_MAX: u32 = 32;
+/// The same beside another replay. The limit is higher, because that replay may be about to copy the batch's records.
+const CONFLICTS_BESIDE_REPLAY_MAX: u32 = 32;
 /// The records that wait for their appends, in all partitions. This also bounds the queues.
 const QUEUED_BYTES_MAX: usize = 32 << 20;
 
@@ -160,18 +161,19 @@ impl PartitionWriter {
         fitting.count().max(1)
     }
 
-    /// Finishes every record of the batch. After an error, the batch has the unfinished records.
+    /// Finishes every record of the batch. After an error, the batch has the unfinished records, and no later batch may follow.
     async fn append(&mut self, batch: &mut Vec<QueuedCopy>) -> Result<(), SendError> {
         let mut conflicts = 0;
-        let mut conflicts_without_progress = 0;
         let (offsets, repeats) = loop {
             for copy in batch.extract_if(.., |copy| self.others.has(copy.origin, copy.record.key.as_deref()))
             {
                 copy.finish(Ok(Arrival::CopiedMeanwhile));
-                conflicts_without_progress = 0;
+                conflicts = 0;
             }
             let Some(first) = batch.first() else { return Ok(()) };
-            if conflicts == CONFLICTS_MAX || conflicts_without_progress == CONFLICTS_WITHOUT_PROGRESS_MAX {
+            let conflicts_max =
+                if self.others.is_empty() { CONFLICTS_MAX } else { CONFLICTS_BESIDE_REPLAY_MAX };
+            if conflicts >= conflicts_max {
                 break self.append_unconditionally(batch).await?;
             }
 
@@ -184,9 +186,8 @@ impl PartitionWriter {
                     break (Vec::from_iter((start..self.end.0).map(Offset)), HashSet::new());
                 }
                 Err(SendIfError::Conflict { current, .. }) => {
-                    let copies = self.read_until(current.unwrap_or_default(), &[]).await?;
-                    conflicts = if copies.is_empty() { conflicts + 1 } else { 0 };
-                    conflicts_without_progress += 1;
+                    self.read_until(current.unwrap_or_default(), &[]).await?;
+                    conflicts += 1;
                 }
                 Err(SendIfError::Send(error) | SendIfError::OutcomeUnknown { cause: error, .. }) => {
                     return Err(error);
@@ -196,6 +197,7 @@ impl PartitionWriter {
         };
 
         let follows_other_copies = !self.others.is_empty();
+        let has_repeats = batch.iter().any(|copy| repeats.contains(&copy.origin));
         for (copy, offset) in batch.drain(..).zip(offsets) {
             let is_repeat = repeats.contains(&copy.origin);
             copy.finish(Ok(Arrival::Appended {
@@ -204,6 +206,10 @@ impl PartitionWriter {
                 follows_other_copies,
                 is_repeat,
             }));
+        }
+        if has_repeats {
+            let why = "another replay copies the same records while other producers write: let that replay end first";
+            return Err(Error::InvalidRequest(why.to_owned()).into());
         }
         Ok(())
     }

@@ -122,6 +122,19 @@ impl NewerValues {
         self.read_at.is_some()
     }
 
+    /// Returns whether the destination had no key when it was read.
+    pub fn is_empty(&self) -> bool {
+        self.values.is_empty()
+    }
+
+    /// Returns whether a replay would leave this record out. A dry run calls it in place of [`enqueue_unless_outdated`].
+    ///
+    /// # Errors
+    /// If the destination cannot be read.
+    pub async fn would_outdate(&mut self, record: &ConsumedRecord) -> Result<bool, Failure> {
+        self.outdates_replayed(record, &BTreeSet::new()).await
+    }
+
     /// Returns whether a replay must leave this record out. `unlabelled` has the replay's copies that no header marks as such.
     async fn outdates_replayed(
         &mut self,

@@ -1,6 +1,8 @@
-//! `quire replay --dry-run`: the number of records, and the time that they take.
+//! `quire replay --dry-run`: the number of records, the time that they take, and those that a copy would skip.
 
-use quire_client::{Client, Position, Replay, ReplayBuilder, TimeRange};
+use quire_client::{Client, Position, Replay, ReplayBuilder, Speed, TimeRange};
+use quire_command::failure::Failure;
+use quire_command::output::{self, counted};
 use quire_command::replay::dry_run::{DryRun, Scope};
 
 use super::ReplayArgs;
@@ -44,4 +46,52 @@ pub(super) async fn run<'a>(
         }
     }
     Ok(DryRun::exact(&args.topic, args.speed(), args.rate, &builder.rehearse().await?))
+}
+
+/// Searches the destination as the run does, and says how many records the run would not send. `builder` has no pace.
+pub(super) async fn note_skipped(
+    destination: &Client,
+    args: &ReplayArgs,
+    builder: ReplayBuilder,
+) -> Result<(), Failure> {
+    let Some(into) = &args.into else { return Ok(()) };
+    let mut copied = args.copied_records(destination).await?;
+    let mut newer = args.newer_values(destination).await?.filter(|newer| !newer.is_empty());
+
+    let explain = |error| consume::consume_failure("replay", &args.topic, error);
+    let mut replay = builder.speed(Speed::FlatOut).build().await.map_err(explain)?;
+    if newer.is_none() && !args.keep_newer_keys && !copied.may_cover(replay.ranges()) {
+        return Ok(());
+    }
+    // The dry run has reported these already.
+    while let Some(error) = replay.take_start_error() {
+        replay.recover(error).map_err(explain)?;
+    }
+
+    let mut copies = 0;
+    let mut outdated = 0;
+    while let Some(record) = replay.next().await {
+        let record = record.map_err(explain)?;
+        if args.keep_newer_keys && copied.has_newer_value(&record) {
+            outdated += 1;
+        } else if copied.should_skip(&record) {
+            copies += 1;
+        } else if let Some(newer) = &mut newer {
+            outdated += u64::from(newer.would_outdate(&record).await?);
+        }
+    }
+
+    if copies > 0 {
+        output::note(&format!(
+            "the run skips {}, because \"{into}\" has their copies",
+            counted(copies, "record")
+        ));
+    }
+    if outdated > 0 {
+        let records = counted(outdated, "record");
+        output::note(&format!(
+            "the run leaves out {records}, because \"{into}\" has newer values of their keys"
+        ));
+    }
+    Ok(())
 }

@@ -412,14 +412,16 @@ async fn replay(
         let (run, selected) = Box::pin(to_origin::start(client, args, letters, builder)).await?;
         (producing, builder) = (Some(Sink::Origin(Box::new(run))), selected);
     }
-    let builder = args.paced(builder);
     if args.dry_run && !args.to_origin {
-        let (replay, _) = open(&builder, args, producing.as_ref()).await?;
-        let dry_run = dry_run::run(client, args, range, &builder, replay).await.map_err(explain)?;
+        let paced = args.paced(builder.clone());
+        let (replay, _) = open(&paced, args, producing.as_ref()).await?;
+        let dry_run = dry_run::run(client, args, range, &paced, replay).await.map_err(explain)?;
+        dry_run::note_skipped(other, args, builder).await?;
         let printed =
             if args.json { output::print_json(&dry_run) } else { output::print(&dry_run.summary()) };
         return printed.map(|()| Exit::Done);
     }
+    let builder = args.paced(builder);
     let extent = match status::can_redraw_line() {
         true => builder.extent().await.map_err(explain)?,
         false => Extent { records_max: 0, first: None, last: None },
