@@ -49,7 +49,7 @@ def main(parser: argparse.ArgumentParser, arguments: list[str]) -> None:
     file.with_suffix(".svg").write_text(chart.draw(results))
     print(format_table(results["figures"], {side: SIDE_NAMES[side] for side in measured_sides(results)}))
     if options.released:
-        print(format_table(results["figures"], {"quire": "Quire", RELEASED: options.released.name}))
+        print(format_table(results["figures"], {"quire": "Quire", RELEASED: RELEASED}))
     for name, figures in results["figures"].items():
         for side, compiling in figures.get("compiling_percent", {}).items():
             if compiling["median"] >= WARM_COMPILING_PERCENT:
