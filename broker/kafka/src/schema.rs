@@ -219,7 +219,7 @@ pub fn put_varint(bytes: &mut impl BufMut, mut value: u32) {
     bytes.put_u8(value as u8);
 }
 
-/// What the rest of a decoded message may still use.
+/// The memory and the list elements that are left for decoding a message.
 pub struct Allowance {
     /// Memory (bytes).
     cost: usize,

@@ -388,8 +388,8 @@ mod tests {
             " feature level 3 supported, 2 required   a rollback is no longer possible\n"
         );
         assert!(feature_level(&level, true).contains(&format!("as far as {OLDEST_SUPPORTED};")));
-        level.oldest_rollback = Some("0.1.1".to_owned());
-        assert!(feature_level(&level, false).ends_with("as far as 0.1.1; the manual lists its conditions\n"));
+        level.oldest_rollback = Some("1.2.3".to_owned());
+        assert!(feature_level(&level, false).ends_with("as far as 1.2.3; the manual lists its conditions\n"));
     }
 
     #[test]
