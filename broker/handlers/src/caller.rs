@@ -1,8 +1,9 @@
 //! The authenticated client behind a request, independent of the protocol.
 
 use std::net::IpAddr;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
+use metrics::Counter;
 use quire_base::budget::Account;
 use quire_engine::controller::Image;
 use quire_engine::controller::image::acls::Requester;
@@ -39,6 +40,7 @@ pub struct Caller {
     pub(super) matches: MatchCache,
     pub(super) grants: RecentGrants,
     pub(super) producer_owner: ProducerOwner,
+    produced_bytes: OnceLock<Counter>,
 }
 
 impl Caller {
@@ -55,6 +57,7 @@ impl Caller {
             matches: MatchCache::default(),
             grants: RecentGrants::default(),
             producer_owner: ProducerOwner::of(&principal),
+            produced_bytes: OnceLock::new(),
             context,
             principal,
             host,
@@ -70,6 +73,12 @@ impl Caller {
 
     pub fn image(&self) -> Arc<Image> {
         self.context.image()
+    }
+
+    /// Returns the counter of the user's produced bytes. Only a user that produces gets one.
+    pub(crate) fn produced_bytes(&self) -> &Counter {
+        let counters = &self.context.metrics.principal_produce_bytes;
+        self.produced_bytes.get_or_init(|| counters.for_key(self.principal.as_str()))
     }
 
     /// Identifies the caller in checks of permissions.

@@ -49,7 +49,6 @@ pub struct Appender<'a> {
     /// The last transaction that the coordinator has confirmed for the partition.
     enlisted: Option<(ProducerIdentity, TransactionNumber)>,
     topic_bytes: Counter,
-    principal_bytes: Counter,
 }
 
 /// The kind of batches on a produce stream.
@@ -150,13 +149,8 @@ impl<'a> Appender<'a> {
         acks: Acks,
         unknown_producer: UnknownProducerPolicy,
     ) -> Appender<'a> {
-        let caller = partition.caller;
-        let metrics = &partition.caller.context.metrics;
-        let topic_bytes = metrics.topic_produce_bytes.for_key(&partition.id().topic);
-        let principal_bytes = metrics.principal_produce_bytes.for_key(caller.principal.as_str());
         Appender {
-            topic_bytes,
-            principal_bytes,
+            topic_bytes: partition.caller.context.metrics.topic_produce_bytes.for_key(&partition.id().topic),
             leader_epoch: partition.leader_epoch(),
             partition,
             acks,
@@ -267,8 +261,17 @@ impl<'a> Appender<'a> {
         Ok(Batch { permit: batch.permit.holding(token), ..batch })
     }
 
-    /// Returns once the batch is in the shard's queue. The shard sends the result to `reply`.
-    pub async fn append(&self, batch: Batch, reply: Reply) -> Result<(), RequestError> {
+    /// Queues the batch at its shard, or returns a future that waits for room there. The shard sends the result to `reply`.
+    pub fn append(&self, batch: Batch, reply: Reply) -> impl Future<Output = Result<(), RequestError>> {
+        // This function is not async, because a future would copy the batch several times.
+        let queueing = self.check_not_cut_off().map(|()| {
+            self.count(&batch);
+            self.partition.handle.produce(self.request_for(batch, reply))
+        });
+        async { queueing?.await.map_err(|refused| refused.0) }
+    }
+
+    fn check_not_cut_off(&self) -> Result<(), RequestError> {
         // With acks=all, a leader that was replaced cannot commit the batch anyway.
         if self.acks != Acks::All && leadership::is_cut_off(self.partition.caller, self.partition.handle.id())
         {
@@ -277,19 +280,26 @@ impl<'a> Appender<'a> {
                 "the broker is cut off from the cluster: ask another one",
             ));
         }
+        Ok(())
+    }
 
-        let Batch { header, bytes, permit, keys } = batch;
-        let metrics = &self.partition.caller.context.metrics;
-        self.partition.caller.context.features.archive.reader.pacer.on_produce();
-        metrics.produce_records.increment(header.record_count.into());
-        for counter in [&metrics.produce_bytes, &self.topic_bytes, &self.principal_bytes] {
-            counter.increment(bytes.len() as u64);
+    fn count(&self, batch: &Batch) {
+        let caller = self.partition.caller;
+        let metrics = &caller.context.metrics;
+        caller.context.features.archive.reader.pacer.on_produce();
+        metrics.produce_records.increment(batch.header.record_count.into());
+        for counter in [&metrics.produce_bytes, &self.topic_bytes, caller.produced_bytes()] {
+            counter.increment(batch.bytes.len() as u64);
         }
+    }
+
+    fn request_for(&self, batch: Batch, reply: Reply) -> ProduceRequest {
+        let Batch { header, bytes, permit, keys } = batch;
         let &Appender { leader_epoch, acks, unknown_producer, .. } = self;
         let is_sender =
             |producer| matches!(header.numbering(), Ok(Some(numbering)) if numbering.producer == producer);
         let enlisted = self.enlisted.and_then(|(producer, number)| is_sender(producer).then_some(number));
-        let request = ProduceRequest {
+        ProduceRequest {
             header,
             batch: bytes,
             leader_epoch,
@@ -299,8 +309,7 @@ impl<'a> Appender<'a> {
             enlisted,
             permit: keys.attach_to(permit).owned_by(self.partition.caller.producer_owner),
             reply,
-        };
-        self.partition.handle.produce(request).await.map_err(|rejected| rejected.0)
+        }
     }
 }
 

@@ -72,7 +72,8 @@ async fn serve_requests(
     let stopping = &client.caller.context.stopping;
     let stopped = pin!(async { stopping.clone().wait_for_stop().await });
     let mut stopped = PollOnWake::new(stopped);
-    let mut timer = pin!(sleep(limits::KAFKA_IDLE_TIME_MAX));
+    let timer = pin!(sleep(limits::KAFKA_IDLE_TIME_MAX));
+    let mut timer = PollOnWake::new(timer);
     loop {
         if let Some(session) = session
             && let Some(handshake) =
@@ -122,8 +123,8 @@ async fn serve_requests(
         let idle_due = is_idle.then(|| active_at + idle_policy.idle_time_max());
         let socket_due = (!is_idle || is_muted).then_some(socket_check_at);
         for due in [idle_due.or_else(|| in_flight.deadline()), socket_due].into_iter().flatten() {
-            if due < timer.deadline() {
-                timer.as_mut().reset(due);
+            if due < timer.get_ref().deadline() {
+                timer.get_mut().as_mut().reset(due);
             }
         }
 
@@ -146,7 +147,7 @@ async fn serve_requests(
             () = &mut stopped, if is_idle => return Ok(()),
             () = &mut timer => {
                 let now = Instant::now();
-                timer.as_mut().reset(now + limits::KAFKA_IDLE_TIME_MAX);
+                timer.get_mut().as_mut().reset(now + limits::KAFKA_IDLE_TIME_MAX);
                 in_flight.time_out(now);
                 if socket_due.is_some_and(|due| due <= now) {
                     stream.socket().peer_addr()?;

@@ -4,12 +4,12 @@
 //! rarely ready has often left the processor's caches by then, and must be loaded again.
 
 use std::pin::Pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Wake, Waker};
 
 use futures_util::Stream;
-use futures_util::task::AtomicWaker;
+use quire_protocol::sync::lock;
 
 /// A future or stream that is polled again only after it has woken its task, or has returned an item.
 #[derive(Debug)]
@@ -18,19 +18,33 @@ pub struct PollOnWake<T> {
     signal: Arc<Signal>,
     /// Sets `signal`.
     waker: Waker,
+    /// A copy of the signal's task, so that a poll without a wake-up takes no lock.
+    task: Waker,
 }
 
 #[derive(Debug)]
 struct Signal {
     is_woken: AtomicBool,
-    task: AtomicWaker,
+    task: Mutex<Waker>,
 }
 
 impl<T: Unpin> PollOnWake<T> {
     /// Wraps a future or a stream.
     pub fn new(inner: T) -> PollOnWake<T> {
-        let signal = Arc::new(Signal { is_woken: AtomicBool::new(true), task: AtomicWaker::new() });
-        PollOnWake { inner, waker: Waker::from(Arc::clone(&signal)), signal }
+        let task = Waker::noop().clone();
+        let signal = Arc::new(Signal { is_woken: AtomicBool::new(true), task: Mutex::new(task.clone()) });
+        PollOnWake { inner, waker: Waker::from(Arc::clone(&signal)), signal, task }
+    }
+
+    /// Returns the future or stream.
+    pub fn get_ref(&self) -> &T {
+        &self.inner
+    }
+
+    /// Returns the future or stream. The next poll reaches it, because a change may make it ready.
+    pub fn get_mut(&mut self) -> &mut T {
+        self.signal.is_woken.store(true, Ordering::Release);
+        &mut self.inner
     }
 
     fn poll_if_woken<R>(
@@ -39,11 +53,16 @@ impl<T: Unpin> PollOnWake<T> {
         poll: impl FnOnce(Pin<&mut T>, &mut Context<'_>) -> Poll<R>,
     ) -> Poll<R> {
         // The task is registered first, so that a wake-up after the check reaches it.
-        self.signal.task.register(context.waker());
-        if !self.signal.is_woken.swap(false, Ordering::AcqRel) {
+        if !self.task.will_wake(context.waker()) {
+            self.task = context.waker().clone();
+            lock(&self.signal.task).clone_from(&self.task);
+        }
+        if !self.signal.is_woken.load(Ordering::Acquire) {
             return Poll::Pending;
         }
 
+        // Unlike a store, a swap also acquires the writes before a wake-up that has followed the check.
+        self.signal.is_woken.swap(false, Ordering::AcqRel);
         let polled = poll(Pin::new(&mut self.inner), &mut Context::from_waker(&self.waker));
         if polled.is_ready() {
             self.signal.is_woken.store(true, Ordering::Release);
@@ -70,8 +89,12 @@ impl<T: Stream + Unpin> Stream for PollOnWake<T> {
 
 impl Wake for Signal {
     fn wake(self: Arc<Self>) {
+        self.wake_by_ref();
+    }
+
+    fn wake_by_ref(self: &Arc<Self>) {
         self.is_woken.store(true, Ordering::Release);
-        self.task.wake();
+        lock(&self.task).wake_by_ref();
     }
 }
 

@@ -75,6 +75,11 @@ impl RejectedBatches {
 
     /// Records the topic of a batch. Returns whether the previous batch for this name went to another topic.
     pub(super) fn changes_topic(&mut self, to: (&ProduceTarget, i32), topic: TopicId) -> bool {
+        // Unlike a name, an id never passes to another topic.
+        if !to.0.id.is_nil() {
+            return false;
+        }
+
         if self.topics.len() > ENTRIES_MAX {
             self.topics.clear();
         }

@@ -60,8 +60,7 @@ pub(super) fn encode<P>(
         out.put_length(partitions.len());
         for partition in partitions {
             let (index, response) = respond(topic, partition);
-            out.bytes.put_i32(index);
-            put_partition(&mut out, head.version, response);
+            put_partition(&mut out, head.version, index, response);
         }
         out.put_empty_tags();
     }
@@ -71,13 +70,21 @@ pub(super) fn encode<P>(
     out.finish_in_one_piece()
 }
 
-fn put_partition(out: &mut ResponseWriter, version: i16, response: PartitionResponse) {
-    out.put_error(response.error_code);
-    out.bytes.put_i64(response.base_offset);
-    out.bytes.put_i64(response.append_time_ms);
+fn put_partition(out: &mut ResponseWriter, version: i16, index: i32, response: PartitionResponse) {
+    // The fixed fields are joined first, because each write to the response checks its capacity and calls `memcpy`.
+    let mut fixed = [0; 30];
+    let mut rest = &mut fixed[..];
+    rest.put_i32(index);
+    rest.put_i16(response.error_code);
+    rest.put_i64(response.base_offset);
+    rest.put_i64(response.append_time_ms);
     if version >= LOG_START_VERSION {
-        out.bytes.put_i64(response.log_start);
+        rest.put_i64(response.log_start);
     }
+    let unused = rest.len();
+    out.bytes.put_slice(&fixed[..fixed.len() - unused]);
+    out.errors.add(response.error_code);
+
     if version >= RECORD_ERRORS_VERSION {
         out.put_length(response.invalid_records.len());
         for index in response.invalid_records {

@@ -259,14 +259,14 @@ impl PartitionHandle {
     ///
     /// # Errors
     /// If the shard has stopped because the broker is shutting down.
-    pub async fn produce(&self, request: ProduceRequest) -> Result<(), ProduceRefused> {
-        // The queue nearly always has room, and taking it at once is cheaper than starting a wait.
-        let room = match self.0.queue.try_reserve() {
-            Ok(room) => room,
-            Err(_) => self.0.queue.reserve().await.map_err(|_| RequestError::shutting_down())?,
-        };
-        room.send(Request::Produce(self.0.id, request));
-        Ok(())
+    pub fn produce(&self, request: ProduceRequest) -> impl Future<Output = Result<(), ProduceRefused>> {
+        // The queue nearly always has room. The request then goes there in this call, and is not copied into the future first.
+        let sent = self.0.queue.try_send(Request::Produce(self.0.id, request));
+        let unsent = sent.err().map(|refused| Box::pin(self.0.queue.send(refused.into_inner())));
+        async {
+            let Some(sending) = unsent else { return Ok(()) };
+            sending.await.map_err(|_| RequestError::shutting_down().into())
+        }
     }
 
     /// Appends a marker, and waits until it is committed. A repeated marker succeeds once the original is committed.
