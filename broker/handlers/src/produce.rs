@@ -278,6 +278,14 @@ impl<'a> Appender<'a> {
             ));
         }
 
+        // The topic may have grown since the stream was opened. A writer that uses the new count would not look for this batch here.
+        if let Some(attempt) = &self.condition
+            && matches!(attempt.condition, AppendCondition::EndOffset(_))
+            && attempt.partition_count.is_some()
+        {
+            keys::check_placement(self.partition.caller, self.partition.id(), attempt.partition_count)?;
+        }
+
         let Batch { header, bytes, permit, keys } = batch;
         let metrics = &self.partition.caller.context.metrics;
         self.partition.caller.context.features.archive.reader.pacer.on_produce();

@@ -1,11 +1,13 @@
 //! [`Producer::send_if`]: makes one batch of the records, and sends it after the records that are enqueued for its partition.
 
+use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use quire_protocol::batch::{BatchBuilder, Compression, HEADER_LEN, Record};
-use quire_protocol::key_hash::KeyHash;
+use quire_protocol::key_hash::{KeyHash, KeyHashes};
+use quire_protocol::key_layout::Placement;
 use quire_protocol::sync::lock;
 use quire_protocol::{ErrorCode, Offset, PartitionIndex, Timestamp, limits};
 use tokio::time::{Instant, timeout_at};
@@ -246,8 +248,7 @@ impl ConditionalSend {
             PartitionChoice::Sticky | PartitionChoice::Next => None,
         };
         let partition = self.condition.choose_partition(&self.records, place)?;
-        let partition_count =
-            relied_on(topic, own_hash).encode().filter(|_| self.condition.is_placed_by_key());
+        let partition_count = self.encode_placement(topic, own_hash)?;
 
         let timeout = options.delivery_timeout;
         let deadline = self.called_at + timeout;
@@ -291,6 +292,27 @@ impl ConditionalSend {
         let ack = delivery?;
         let timestamp = self.records.last().and_then(|last| last.timestamp).unwrap_or(now);
         Ok(completion.metadata(&ack, records - 1, timestamp))
+    }
+
+    /// Returns the facts behind the choice of the partition, which the leader must confirm.
+    fn encode_placement(
+        &self,
+        topic: &TopicMetadata,
+        hash: Option<KeyHash>,
+    ) -> Result<Option<NonZeroU32>, Error> {
+        let partitions = topic.partitions();
+        let expected = self.condition.partition_count;
+        if let Some(expected) = expected.filter(|expected| *expected < partitions) {
+            let message = format!(
+                "\"{}\" has {partitions} partitions, and the condition expects {expected}",
+                self.topic
+            );
+            return Err(Error::broker(ErrorCode::InvalidPartitionCount, message));
+        }
+        if self.condition.is_placed_by_key() {
+            return Ok(relied_on(topic, hash).encode());
+        }
+        Ok(expected.and_then(|partitions| Placement { partitions, hashes: KeyHashes::NONE }.encode()))
     }
 
     /// Fails if the partitioner has chosen a partition in which the condition's key does not belong.

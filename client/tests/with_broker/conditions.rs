@@ -217,6 +217,27 @@ async fn clients_that_cached_an_indexed_topic_follow_a_key_to_its_new_partition(
     assert_eq!(history(&reader).await, ["winner"]);
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn an_append_with_a_partition_count_fails_once_the_topic_has_grown() {
+    let (rig, producer) = start_with(NewTopic::new("t").partitions(2)).await;
+    let append = async |end, count| {
+        producer.send_if("t", [record("v")], at_end(end).with_partition_count(count)).await
+    };
+    assert_eq!(outcome(append(0, 2).await), Ok(0));
+
+    let other = connect(&rig.broker).await;
+    other.admin().alter_topic(TopicAlteration::new("t").partitions(3)).await.expect("altered");
+    // The leader refuses the first append. The producer knows the new count at the second.
+    for _ in 0..2 {
+        assert_matches!(
+            append(1, 2).await,
+            Err(SendIfError::Send(error)) if error.code() == Some(ErrorCode::InvalidPartitionCount)
+        );
+    }
+    assert_matches!(append(1, 0).await, Err(error) if error.to_string().contains("no topic has 0 partitions"));
+    assert_eq!(outcome(append(1, 3).await), Ok(1));
+}
+
 /// Creates `t` again, through another client, with two records of `k` that take a page each.
 async fn recreate_with_two_pages(rig: &KillableBroker) {
     let other = connect(&rig.broker).await;

@@ -67,6 +67,33 @@ fn replays_that_start_together_copy_each_record_once() {
 }
 
 #[test]
+fn a_replay_stops_when_its_destination_grows_and_its_continuation_copies_the_rest_once() {
+    let dev = dev_with_seconds((0..60).map(|index| if index < 10 { 0 } else { 3600 }));
+    let copy = "replay t --into copy --partitioner murmur2 --skip-copied 0=0";
+    let mut slow = Terminal::start(&dev.home, &words(copy));
+    block_until("the slow replay waits for the second hour", || count_copies(&dev) == 10);
+    slow.wait_for_text("space pause");
+    slow.press(b" ");
+    slow.wait_for_text("⏸");
+
+    dev.home.stdout(&words("topic alter copy --partitions 7"));
+    dev.home.stdout(&words(&format!("{copy} --flat-out -n 40")));
+    slow.press(b"n");
+    slow.wait_for_text("has more partitions than at the start of the replay");
+    assert_eq!(slow.wait_for_exit(), Some(1));
+    assert_eq!(count_copies(&dev), 40);
+
+    slow.wait_for_text("to continue:");
+    slow.wait_for_text("quire ");
+    let (_, notes) = dev.home.output(&words(slow.read_through("\n").trim_end()), 0);
+    assert!(notes.contains("20 records acknowledged by \"copy\", 30 copied before"), "{notes}");
+    let values = dev.home.stdout(&words("consume copy"));
+    let mut values = Vec::from_iter(values.lines().map(|value| value.parse::<u32>().expect(value)));
+    values.sort_unstable();
+    assert_eq!(values, Vec::from_iter(0..60));
+}
+
+#[test]
 fn another_producer_does_not_hold_a_replay_up() {
     let dev = dev_with_seconds(0..20_000);
     dev.create_topic("other", "1");

@@ -103,11 +103,15 @@ impl Terminal {
 
     /// Waits until `text` appears after the previous match.
     pub fn wait_for_text(&mut self, text: &str) {
+        self.read_through(text);
+    }
+
+    /// As [`Terminal::wait_for_text`]. Returns the output from the previous match to the end of `text`.
+    pub fn read_through(&mut self, text: &str) -> String {
         let deadline = Instant::now() + HANG_TIMEOUT;
         loop {
             if let Some(at) = self.screen.find(text) {
-                self.screen.drain(..at + text.len());
-                return;
+                return self.screen.drain(..at + text.len()).collect();
             }
             match self.written.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
                 Ok(bytes) => self.screen.push_str(&String::from_utf8_lossy(&bytes)),

@@ -1,6 +1,7 @@
 //! A topic with a key index, which Kafka's clients write to and configure.
 
 use std::assert_matches;
+use std::num::NonZeroU32;
 
 use anyhow::{Context, Result, bail};
 use quire_protocol::batch::{ProducerIdentity, number};
@@ -86,6 +87,35 @@ async fn records_of_kafkas_producers_count_for_conditions_and_reads() -> Result<
     assert_eq!(error_code(read(leader_epoch + 1, b"k").await?)?, ErrorCode::NotLeader);
     assert_eq!(error_code(read(leader_epoch, &[0; 4097]).await?)?, ErrorCode::InvalidRequest);
     assert!(is_acked_at(append_after(Some(1), 1, Acks::All).await?, 2));
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_batch_for_the_end_of_a_partition_is_refused_if_the_topic_grows_before_it_arrives() -> Result<()> {
+    let (broker, mut kafka) = start_with_topic(&[]).await?;
+    let native = RawClient::connect(&broker.broker).await?;
+    let topic = describe_topic(&native).await?;
+    let id = TopicId::from_slice(&topic.id).context("an id")?;
+    let producer = ProducerIdentity { id: ProducerId(7), epoch: ProducerEpoch(0) };
+    let header = ProduceHeader {
+        partition: TopicPartition { topic: id, partition: PartitionIndex(0) },
+        leader_epoch: LeaderEpoch(topic.partitions[0].leader_epoch),
+        acks: Acks::All,
+        producer: Some(producer),
+    };
+    let attempt = ConditionalAttempt {
+        condition: AppendCondition::EndOffset(Offset::ZERO),
+        first_attempt_at: None,
+        partition_count: NonZeroU32::new(1),
+    };
+    let (mut stream, opened) = native.open(&ConditionHeader::encode_opening(&header, &attempt)).await?;
+    assert_matches!(opened, Answer::Opened(_));
+
+    assert_eq!(kafka.call(3, &create_partitions_request(2)).await?.results[0].error_code, 0);
+    let mut batch = keyed_batch()?;
+    number(&mut batch, producer, Sequence::ZERO);
+    stream.send.write_all(&batch).await?;
+    assert_eq!(expect_failure(stream.next_response().await?)?.code, ErrorCode::NotLeader);
     Ok(())
 }
 

@@ -34,7 +34,7 @@ pub(in crate::producer) struct ConditionalBatch<'a> {
     /// The latest metadata. Its topic id never changes.
     pub topic: Arc<TopicMetadata>,
     pub partition: PartitionIndex,
-    /// The partition count with which the key was placed; `None` if the caller named the partition.
+    /// The partition count with which the partition was chosen; `None` if the caller named a partition and no count.
     pub partition_count: Option<NonZeroU32>,
     pub condition: &'a Condition,
     pub bytes: Bytes,

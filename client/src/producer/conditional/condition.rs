@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use quire_protocol::batch::Record;
 use quire_protocol::condition::AppendCondition;
-use quire_protocol::{Offset, PartitionIndex};
+use quire_protocol::{Offset, PartitionIndex, limits};
 
 use crate::error::Error;
 use crate::lookup::leader_requests::check_key_len;
@@ -14,18 +14,28 @@ pub struct Condition {
     pub(super) expected: AppendCondition,
     /// `None` leaves the choice to the partitioner.
     partition: Option<PartitionIndex>,
+    /// The count by which the caller has chosen the partition.
+    pub(in crate::producer) partition_count: Option<u32>,
 }
 
 impl Condition {
     /// The partition ends at `offset`, which the first record then gets. Works on every topic.
     pub fn end_offset(partition: PartitionIndex, offset: Offset) -> Condition {
-        Condition { expected: AppendCondition::EndOffset(offset), partition: Some(partition) }
+        Condition {
+            expected: AppendCondition::EndOffset(offset),
+            partition: Some(partition),
+            partition_count: None,
+        }
     }
 
     /// The key's last record has this offset; with `None`, the key has no record. The topic needs `key.index.enable=true`.
     pub fn last_offset(key: impl AsRef<[u8]>, offset: impl Into<Option<Offset>>) -> Condition {
         let key = Bytes::copy_from_slice(key.as_ref());
-        Condition { expected: AppendCondition::KeyOffset { key, offset: offset.into() }, partition: None }
+        Condition {
+            expected: AppendCondition::KeyOffset { key, offset: offset.into() },
+            partition: None,
+            partition_count: None,
+        }
     }
 
     /// The key has no record. A tombstone is a record until compaction removes it.
@@ -37,6 +47,14 @@ impl Condition {
     #[must_use]
     pub fn in_partition(mut self, partition: PartitionIndex) -> Condition {
         self.partition = Some(partition);
+        self
+    }
+
+    /// Also requires that the topic has this many partitions, for a caller that has chosen the partition by that count. If the topic has
+    /// grown, the append fails with [`ErrorCode::InvalidPartitionCount`](crate::ErrorCode::InvalidPartitionCount).
+    #[must_use]
+    pub fn with_partition_count(mut self, count: u32) -> Condition {
+        self.partition_count = Some(count);
         self
     }
 
@@ -67,6 +85,11 @@ impl Condition {
 
     /// Rejects a condition that cannot be sent, or that would still hold after `records`, so that every racing writer would succeed.
     pub(in crate::producer) fn check(&self, records: &[Record]) -> Result<(), Error> {
+        if let Some(count) = self.partition_count
+            && !(1..=limits::TOPIC_PARTITIONS_MAX).contains(&count)
+        {
+            return Err(Error::InvalidRequest(format!("no topic has {count} partitions")));
+        }
         let offset = match &self.expected {
             AppendCondition::EndOffset(offset) => Some(*offset),
             AppendCondition::NewIds => None,

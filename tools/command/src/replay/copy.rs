@@ -5,9 +5,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use clap::ValueEnum;
+use futures_util::{StreamExt, TryStreamExt, stream};
 use quire_client::{
     Client, Compression, ConsumedRecord, Delivery, Header, KeyHash, Offset, PartitionIndex, Partitioner,
-    Producer, Record, SendError,
+    Record, SendError,
 };
 use quire_protocol::batch::{self, BatchBuilder};
 use quire_protocol::limits;
@@ -15,6 +16,7 @@ use tokio::sync::oneshot;
 
 use super::conditional::{Arrival, ConditionalWriter, Outcome, is_too_large};
 use super::copied::{CopiedRecords, Origin};
+use super::destination::{Destination, TopicDestination};
 use crate::failure::Failure;
 use crate::interface::Interface;
 use crate::output::{counted, thousands};
@@ -32,6 +34,8 @@ pub const TIMESTAMP_HEADER: &str = "quire.replay.timestamp";
 const ORIGIN_HEADERS: usize = 4;
 /// In a conditional copy, records without a key change their partition after so many offsets of the source.
 const KEYLESS_RUN_OFFSETS: u64 = 256;
+/// The partitions whose leaders are asked for the partition count at the same time.
+const CONCURRENT_CONFIRMATIONS: usize = 16;
 
 /// How a copy chooses each record's partition in the destination.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -61,7 +65,7 @@ pub struct Copy {
     interface: Interface,
     /// That of the first compressed batch in the source. It stays, because each change must wait for the records in flight.
     compression: Compression,
-    producers: Vec<(Compression, Arc<Producer>)>,
+    destinations: Vec<(Compression, Arc<TopicDestination>)>,
     /// `None` sends every record, whatever the destination has.
     conditional: Option<ConditionalWriter>,
     has_announced_hash: bool,
@@ -148,7 +152,7 @@ impl Copy {
             keeps_timestamps: false,
             interface: Interface::CommandLine,
             compression: Compression::None,
-            producers: Vec::new(),
+            destinations: Vec::new(),
             conditional: None,
             has_announced_hash: false,
             outstanding: VecDeque::new(),
@@ -213,11 +217,28 @@ impl Copy {
         Ok(Copy { hash, ..self })
     }
 
+    /// Waits until the copies are committed that other runs have placed among fewer partitions. The leaders accept no further ones.
+    /// Call it before the search for [`Copy::continue_search`], which would otherwise miss such a copy.
+    ///
+    /// # Errors
+    /// If a partition accepts no writes, or the destination has grown since [`Copy::start`].
+    pub async fn wait_for_earlier_copies(&mut self) -> Result<(), SendError> {
+        if self.partitions == 1 {
+            return Ok(());
+        }
+        let destination = self.destination(Compression::None);
+        let confirm = |partition| destination.confirm_partition_count(PartitionIndex(partition));
+        stream::iter(0..self.partitions)
+            .map(confirm)
+            .buffer_unordered(CONCURRENT_CONFIRMATIONS)
+            .try_collect()
+            .await
+    }
+
     /// If `copied` comes from a search, also skips the records that another run copies after that search.
     pub fn continue_search(&mut self, copied: &CopiedRecords) {
-        self.conditional = copied.search().map(|search| {
-            ConditionalWriter::new(&self.client, &self.topic, search.clone(), self.batch_bytes_max)
-        });
+        self.conditional =
+            copied.search().map(|search| ConditionalWriter::new(search.clone(), self.batch_bytes_max));
     }
 
     /// Sets the interface whose flags or fields the advice names.
@@ -449,26 +470,36 @@ impl Copy {
         }
     }
 
+    fn destination(&mut self, compression: Compression) -> Arc<TopicDestination> {
+        if let Some((_, known)) = self.destinations.iter().find(|(own, _)| *own == compression) {
+            return Arc::clone(known);
+        }
+        let producer = self.client.producer().partitioner(Partitioner::Hash(self.hash.unwrap_or_default()));
+        let destination = Arc::new(TopicDestination {
+            client: self.client.clone(),
+            topic: self.topic.clone(),
+            partitions: self.partitions,
+            producer: producer.compression(compression).build(),
+        });
+        self.destinations.push((compression, Arc::clone(&destination)));
+        destination
+    }
+
     async fn enqueue_with(
         &mut self,
         compression: Compression,
         route: Route,
         record: Record,
     ) -> Result<PendingCopy, SendError> {
-        let index = self.producers.iter().position(|(own, _)| *own == compression).unwrap_or_else(|| {
-            let producer =
-                self.client.producer().partitioner(Partitioner::Hash(self.hash.unwrap_or_default()));
-            self.producers.push((compression, Arc::new(producer.compression(compression).build())));
-            self.producers.len() - 1
-        });
-        let producer = &self.producers[index].1;
+        let destination = self.destination(compression);
+        let producer = &destination.producer;
         match (route.partition, &mut self.conditional) {
             (Some(partition), Some(writer)) => {
                 if !self.has_announced_hash && self.hash.is_some() && record.key.is_some() {
                     producer.announce_key_hash(&self.topic).await?;
                     self.has_announced_hash = true;
                 }
-                let outcome = writer.enqueue(Arc::clone(producer), partition, route.origin, record).await;
+                let outcome = writer.enqueue(destination, partition, route.origin, record).await;
                 Ok(PendingCopy::Conditional(outcome))
             }
             (Some(partition), None) => {
@@ -565,7 +596,7 @@ pub fn describe_copy_into_itself(topic: &str, records_max: u64) -> String {
 }
 
 /// Builds the record to produce, whose last headers name its origin.
-fn replayed_record(record: ConsumedRecord, keeps_timestamp: bool) -> Record {
+pub(super) fn replayed_record(record: ConsumedRecord, keeps_timestamp: bool) -> Record {
     let origin = |key: &str, value: Bytes| Header { key: key.to_owned(), value: Some(value) };
     let mut headers = record.headers;
     let added: [Header; ORIGIN_HEADERS] = [

@@ -4,6 +4,7 @@ mod conditional;
 pub mod continuation;
 pub mod copied;
 pub mod copy;
+mod destination;
 pub mod dry_run;
 pub mod newer_values;
 pub mod span;

@@ -426,6 +426,9 @@ async fn replay(
         true => builder.extent().await.map_err(explain)?,
         false => Extent { records_max: 0, first: None, last: None },
     };
+    if let (Some(Sink::Copy(copy)), Some(_)) = (&mut producing, &args.skip_copied) {
+        copy.wait_for_earlier_copies().await?;
+    }
     let copied = args.copied_records(other).await?;
     if let Some(Sink::Copy(copy)) = &mut producing {
         copy.continue_search(&copied);

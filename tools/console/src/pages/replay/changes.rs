@@ -224,6 +224,9 @@ impl Change for IntoTopic {
 
     async fn apply(self, context: &Arc<Context>) -> Result<Outcome, Failure> {
         let mut copy = self.start_copy(&context.client).await?;
+        if !self.searched_from.is_empty() {
+            copy.wait_for_earlier_copies().await?;
+        }
         let copied = self.copied_records(&context.client).await?;
         copy.continue_search(&copied);
         let newer = match self.overwrite_keys {
