@@ -264,14 +264,14 @@ impl<'a> Appender<'a> {
     /// Queues the batch at its shard, or returns a future that waits for room there. The shard sends the result to `reply`.
     pub fn append(&self, batch: Batch, reply: Reply) -> impl Future<Output = Result<(), RequestError>> {
         // This function is not async, because a future would copy the batch several times.
-        let queueing = self.check_not_cut_off().map(|()| {
+        let queueing = self.check_may_append().map(|()| {
             self.count(&batch);
             self.partition.handle.produce(self.request_for(batch, reply))
         });
         async { queueing?.await.map_err(|refused| refused.0) }
     }
 
-    fn check_not_cut_off(&self) -> Result<(), RequestError> {
+    fn check_may_append(&self) -> Result<(), RequestError> {
         // With acks=all, a leader that was replaced cannot commit the batch anyway.
         if self.acks != Acks::All && leadership::is_cut_off(self.partition.caller, self.partition.handle.id())
         {
@@ -283,6 +283,14 @@ impl<'a> Appender<'a> {
         Ok(())
     }
 
+
+        // The topic may have grown since the stream was opened. A writer that uses the new count would not look for this batch here.
+        if let Some(attempt) = &self.condition
+            && matches!(attempt.condition, AppendCondition::EndOffset(_))
+            && attempt.partition_count.is_some()
+        {
+            keys::check_placement(self.partition.caller, self.partition.id(), attempt.partition_count)?;
+        }
     fn count(&self, batch: &Batch) {
         let caller = self.partition.caller;
         let metrics = &caller.context.metrics;
