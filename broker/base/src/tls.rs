@@ -11,7 +11,8 @@ pub use rustls::ClientConfig;
 use rustls::client::WantsClientCert;
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::{ConfigBuilder, RootCertStore};
-use rustls_pki_types::{CertificateDer, PrivateKeyDer};
+pub use rustls_pki_types::CertificateDer;
+use rustls_pki_types::PrivateKeyDer;
 
 use crate::whole_file;
 

@@ -287,7 +287,7 @@ fn advise(error: &ClientError) -> &'static str {
     match error {
         ClientError::Connect(_) => "check the address, and that it is that of a listener for Kafka's clients",
         ClientError::Tls(TlsProblem::Authority, _) => {
-            "give the brokers' authority as ssl.truststore.location in --command-config"
+            "give the brokers' authority in --command-config: ssl.truststore.location in Java's file, or ssl.ca.location in kcat's"
         }
         ClientError::Tls(TlsProblem::Name, _) => "use a host name that the broker's certificate has",
         ClientError::Login(_) | ClientError::Mechanism { .. } => {

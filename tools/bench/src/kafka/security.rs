@@ -2,12 +2,13 @@
 //!
 //! The benchmark's flags describe the load, so other properties get a warning. No message quotes a value that may be a secret.
 
+use std::io;
 use std::iter::Peekable;
 use std::path::Path;
 use std::str::Chars;
 use std::sync::Arc;
 
-use quire_base::tls::{self, ClientConfig};
+use quire_base::tls::{self, CertificateDer, ClientConfig};
 use quire_base::whole_file;
 use quire_command::failure::Failure;
 use quire_command::output;
@@ -17,7 +18,10 @@ use quire_protocol::{limits, pem};
 use super::properties::Properties;
 
 const AUTHORITY_TEXTS: &[&str] = &["ssl.truststore.certificates", "ssl.ca.pem"];
-const AUTHORITY_FILES: &[&str] = &["ssl.truststore.location", "ssl.ca.location"];
+/// librdkafka's property: a file, a directory, or `probe` for the system's authorities.
+const CA_LOCATION: &str = "ssl.ca.location";
+const TRUSTSTORE_LOCATION: &str = "ssl.truststore.location";
+const AUTHORITY_FILES: &[&str] = &[TRUSTSTORE_LOCATION, CA_LOCATION];
 const CHAIN_TEXTS: &[&str] = &["ssl.keystore.certificate.chain", "ssl.certificate.pem"];
 const CHAIN_FILES: &[&str] = &["ssl.keystore.location", "ssl.certificate.location"];
 const KEY_TEXTS: &[&str] = &["ssl.keystore.key", "ssl.key.pem"];
@@ -115,12 +119,8 @@ impl Properties {
     }
 
     fn tls(&self) -> Result<Arc<ClientConfig>, String> {
-        let certificates =
-            |texts, files| self.pem(texts, files, pem::parse_certificates, tls::read_certificates);
-        // This is librdkafka's word for the system's authorities.
-        let is_probed = self.value(&["ssl.ca.location"]) == Some("probe");
-        let authorities = certificates(AUTHORITY_TEXTS, if is_probed { &[] } else { AUTHORITY_FILES })?;
-        let chain = certificates(CHAIN_TEXTS, CHAIN_FILES)?;
+        let authorities = self.authorities()?;
+        let chain = self.pem(CHAIN_TEXTS, CHAIN_FILES, pem::parse_certificates, tls::read_certificates)?;
         let key = self.pem(KEY_TEXTS, KEY_FILES, pem::parse_key, tls::read_key)?;
 
         if chain.is_some() != key.is_some() {
@@ -130,13 +130,29 @@ impl Properties {
             .map_err(|error| format!("the client certificate cannot be used: {error}"))
     }
 
+    /// Returns `None` for the system's authorities. librdkafka trusts both its text and its location.
+    fn authorities(&self) -> Result<Option<Vec<CertificateDer<'static>>>, String> {
+        let mut authorities = self.pem(
+            AUTHORITY_TEXTS,
+            &[TRUSTSTORE_LOCATION],
+            pem::parse_certificates,
+            tls::read_certificates,
+        )?;
+        if self.value(&[CA_LOCATION]) != Some("probe")
+            && let Some(located) = self.pem(&[], &[CA_LOCATION], pem::parse_certificates, read_ca_location)?
+        {
+            authorities.get_or_insert_default().extend(located);
+        }
+        Ok(authorities)
+    }
+
     /// Reads PEM from the first of the properties `texts`, or else from the file that one of `files` names.
     fn pem<T>(
         &self,
         texts: &[&'static str],
         files: &[&'static str],
         parse: fn(&str) -> Result<T, pem::PemError>,
-        read: fn(&Path) -> std::io::Result<T>,
+        read: fn(&Path) -> io::Result<T>,
     ) -> Result<Option<T>, String> {
         let first = |keys: &[&'static str]| keys.iter().find_map(|key| Some((*key, self.value(&[key])?)));
         match (first(texts), first(files)) {
@@ -168,6 +184,33 @@ impl Properties {
         };
         Ok(Login { mechanism, user: option("username")?, password: option("password")? })
     }
+}
+
+/// Reads a file, or a directory as OpenSSL does: only the files that are named after a subject's hash, such as `5ad8a5d6.0`.
+fn read_ca_location(path: &Path) -> io::Result<Vec<CertificateDer<'static>>> {
+    if !path.is_dir() {
+        return tls::read_certificates(path);
+    }
+
+    let mut certificates = Vec::new();
+    for entry in std::fs::read_dir(path)? {
+        let entry = entry?;
+        if entry.file_name().to_str().is_some_and(is_hashed_name) {
+            // OpenSSL opens only the files that it needs, so a dangling link does no harm there.
+            certificates.extend(tls::read_certificates(&entry.path()).unwrap_or_default());
+        }
+    }
+    if certificates.is_empty() {
+        let why = "the directory has no readable certificate under its subject's hash; make the links with 'openssl rehash DIRECTORY'";
+        return Err(io::Error::new(io::ErrorKind::InvalidData, why));
+    }
+    Ok(certificates)
+}
+
+fn is_hashed_name(name: &str) -> bool {
+    name.split_once('.').is_some_and(|(hash, number)| {
+        hash.len() == 8 && hash.bytes().all(|byte| byte.is_ascii_hexdigit()) && number.parse::<u32>().is_ok()
+    })
 }
 
 /// A property that continues over several lines loses its line breaks, which Java's client does not need.
@@ -302,6 +345,32 @@ mod tests {
             let error = parse(text).err().expect(text);
             assert!(error.contains(expected) && !error.contains("secret"), "{error}");
         }
+    }
+
+    #[test]
+    fn authorities_are_those_that_librdkafka_trusts() {
+        let pem =
+            |base64: &str| format!("-----BEGIN CERTIFICATE-----\n{base64}\n-----END CERTIFICATE-----\n");
+        let trusted = |text: &str| {
+            let authorities = Properties::parse(text.as_bytes())?.authorities()?;
+            Ok::<_, String>(
+                authorities.map(|all| Vec::from_iter(all.iter().map(|certificate| certificate[0]))),
+            )
+        };
+        let directory = tempfile::tempdir().unwrap();
+        let location = format!("ssl.ca.location={}", directory.path().display());
+
+        std::fs::write(directory.path().join("server.pem"), pem("AQ==")).unwrap();
+        assert!(trusted(&location).is_err_and(|why| why.contains("openssl rehash")));
+        assert_eq!(trusted(&format!("{location}/server.pem")), Ok(Some(vec![1])));
+
+        std::fs::write(directory.path().join("5ad8a5d6.0"), pem("Ag==")).unwrap();
+        std::os::unix::fs::symlink("removed.pem", directory.path().join("0b1b94ef.0")).unwrap();
+        assert_eq!(trusted(&location), Ok(Some(vec![2])));
+
+        let text = pem("Aw==").replace('\n', "");
+        assert_eq!(trusted(&format!("{location}\nssl.ca.pem={text}")), Ok(Some(vec![3, 2])));
+        assert_eq!(trusted("ssl.ca.location=probe"), Ok(None));
     }
 
     #[test]
