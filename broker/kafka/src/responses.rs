@@ -14,6 +14,7 @@ use kafka_protocol::messages::{
     delete_topics_response::DeletableTopicResult,
     describe_acls_response::{AclDescription, DescribeAclsResource},
     describe_client_quotas_response::{EntityData, EntryData, ValueData},
+    describe_cluster_response::DescribeClusterBroker,
     describe_configs_response::{
         DescribeConfigsResourceResult, DescribeConfigsResult, DescribeConfigsSynonym,
     },
@@ -88,6 +89,7 @@ calls! {
     DeleteTopicsRequest, "DeleteTopics", 3..=3, DELETE_TOPICS, throttle_time_ms;
     DeleteRecordsRequest, "DeleteRecords", 1..=1, DELETE_RECORDS, throttle_time_ms;
     DescribeLogDirsRequest, "DescribeLogDirs", 4..=4, DESCRIBE_LOG_DIRS, throttle_time_ms;
+    DescribeClusterRequest, "DescribeCluster", 2..=2, DESCRIBE_CLUSTER, throttle_time_ms;
 }
 
 static API_VERSION: &[Field] = &[int16("api_key"), int16("min_version"), int16("max_version")];
@@ -137,6 +139,23 @@ static METADATA: Schema = Schema {
         int32("controller_id"),
         list::<MetadataResponseTopic>("topics", &Kind::Struct(METADATA_TOPIC)),
         int32("cluster_authorized_operations").since(8).until(10),
+    ],
+};
+
+static DESCRIBE_CLUSTER_BROKER: &[Field] =
+    &[int32("broker_id"), text("host"), int32("port"), text("rack").nullable_from(0), int8("is_fenced")];
+/// Only version 2, from Kafka 4.0, lists fenced brokers. Metadata has all that the earlier versions have.
+static DESCRIBE_CLUSTER: Schema = Schema {
+    flexible_from: 0,
+    fields: &[
+        int32("throttle_time_ms"),
+        int16("error_code"),
+        text("error_message").nullable_from(0),
+        int8("endpoint_type"),
+        text("cluster_id"),
+        int32("controller_id"),
+        list::<DescribeClusterBroker>("brokers", &Kind::Struct(DESCRIBE_CLUSTER_BROKER)),
+        int32("cluster_authorized_operations"),
     ],
 };
 

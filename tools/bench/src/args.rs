@@ -456,6 +456,7 @@ impl LoadArgs {
             scenario,
             broker: cluster.map(|cluster| cluster.endpoint.address().to_owned()),
             brokers: cluster.map(|cluster| cluster.brokers),
+            brokers_down: cluster.map_or(0, |cluster| cluster.brokers_down),
             kafka: kafka.map(|kafka| if kafka.is_quire { KafkaBrokers::Quire } else { KafkaBrokers::Kafka }),
             command_config: self.command_config.as_ref().map(|path| path.display().to_string()),
             transport: None,

@@ -97,6 +97,8 @@ pub struct RunningCluster {
     pub endpoint: Endpoint,
     /// The number of its brokers, without those that are known to be down.
     pub brokers: u32,
+    /// The number of brokers that are known to be down.
+    pub brokers_down: u32,
     /// The replicas that its topics usually have.
     pub replicas: u32,
 }
@@ -164,16 +166,25 @@ impl RunningCluster {
 
         let (cluster, topic) = answers?;
         let down = statuses.iter().filter(|broker| broker.state == BrokerState::Fenced).count();
-        if down > 0 {
-            output::note(&format!(
-                "warning: the cluster has {} down, of {}",
-                output::counted(down as u64, "broker"),
-                statuses.len()
-            ));
-        }
         let brokers = cluster.brokers.len().saturating_sub(down).max(1) as u32;
         let endpoint = Endpoint::Native(Box::new(profile));
-        Ok(RunningCluster { endpoint, brokers, replicas: topic.replicas })
+        Ok(RunningCluster { endpoint, brokers, brokers_down: down as u32, replicas: topic.replicas })
+    }
+
+    /// Warns before the load if a broker is down, because the benchmark then fails.
+    pub fn warn_of_down_brokers(&self) {
+        if self.brokers_down == 0 {
+            return;
+        }
+        let removal = match &self.endpoint {
+            Endpoint::Kafka(cluster) if !cluster.is_quire => "unregister it with kafka-cluster.sh",
+            _ => "remove it from the cluster",
+        };
+        output::note(&format!(
+            "warning: the cluster has {} down, of {}, so the benchmark will fail; start each such broker, or {removal}",
+            output::counted(self.brokers_down.into(), "broker"),
+            self.brokers + self.brokers_down
+        ));
     }
 }
 
@@ -181,8 +192,9 @@ impl From<KafkaCluster> for RunningCluster {
     fn from(cluster: KafkaCluster) -> RunningCluster {
         let brokers = cluster.brokers;
         RunningCluster {
-            endpoint: Endpoint::Kafka(Arc::new(cluster)),
             brokers,
+            brokers_down: cluster.brokers_down,
+            endpoint: Endpoint::Kafka(Arc::new(cluster)),
             replicas: brokers.min(KAFKA_REPLICAS_DEFAULT),
         }
     }

@@ -99,8 +99,8 @@ Examples:
   quire bench produce --matrix --sync always,interval --record-size 100,64KiB
 
 It starts a broker of its own, or with --replicas as many, keeps their data in a temporary folder, and removes it all
-at the end; --cluster and --kafka load brokers that run. It exits with 1 if a record fails, if a replica is out of sync,
-or if any repetition misses the rate or the p99.";
+at the end; --cluster and --kafka load brokers that run. It exits with 1 if a record fails, if a broker is down or
+a replica is out of sync, or if any repetition misses the rate or the p99.";
 
 /// Measure throughput and latency.
 #[derive(Debug, Subcommand)]
@@ -150,6 +150,9 @@ async fn execute(choice: &ClusterChoice, command: &BenchCommand, serve: ServeFn)
     };
     let explain = |failure| if args.cluster { connect::with_profile_hint(choice, failure) } else { failure };
     let cluster = running_cluster(choice, args).await.map_err(explain)?;
+    if let Some(cluster) = &cluster {
+        cluster.warn_of_down_brokers();
+    }
     // Entering a namespace starts the command again, and `--values -` can be read only once.
     if let Some(mtu) = args.mtu {
         namespace::enter(mtu)?;

@@ -108,6 +108,9 @@ pub struct Settings {
     pub broker: Option<String>,
     /// The number of brokers of the running cluster, without those that were known to be down.
     pub brokers: Option<u32>,
+    /// The number of the running cluster's brokers that were known to be down at the start.
+    #[serde(default)]
+    pub brokers_down: u32,
     /// Set if the load used Kafka's protocol.
     pub kafka: Option<KafkaBrokers>,
     /// The properties file of `--command-config`.

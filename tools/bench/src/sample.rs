@@ -11,6 +11,7 @@ pub fn settings() -> Settings {
         scenario: Scenario::Produce,
         broker: None,
         brokers: None,
+        brokers_down: 0,
         kafka: None,
         command_config: None,
         values: None,

@@ -368,7 +368,8 @@ mod tests {
             other => panic!("{line} is read as {other:?}"),
         };
         let endpoint = Endpoint::Native(Box::new(quire_client::Profile::new("localhost:9440")));
-        let cluster = args.cluster.then_some(RunningCluster { endpoint, brokers: 3, replicas: 3 });
+        let cluster =
+            args.cluster.then_some(RunningCluster { endpoint, brokers: 3, brokers_down: 0, replicas: 3 });
         let mut plans = args.plans(scenario, cluster.as_ref()).expect(line);
         plans.remove(0).settings
     }

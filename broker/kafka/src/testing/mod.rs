@@ -23,7 +23,7 @@ pub struct CallEntry {
 /// Lists every request that the client sends.
 // Only callers compile an inline function, so the program does not pay for these encoders.
 #[inline]
-pub fn all_calls() -> [CallEntry; 21] {
+pub fn all_calls() -> [CallEntry; 22] {
     fn entry<Q: Call>() -> CallEntry {
         let round_trip = |bytes: &mut Bytes, version| {
             let mut again = Vec::new();
@@ -53,5 +53,6 @@ pub fn all_calls() -> [CallEntry; 21] {
         entry::<DeleteTopicsRequest>(),
         entry::<DeleteRecordsRequest>(),
         entry::<DescribeLogDirsRequest>(),
+        entry::<DescribeClusterRequest>(),
     ]
 }

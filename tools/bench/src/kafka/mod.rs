@@ -6,6 +6,7 @@
 //! leaders again, and continue. A new leader is rare in a benchmark, and its pause belongs to the result.
 
 pub mod consumer;
+mod down_brokers;
 pub mod producer;
 mod properties;
 mod security;
@@ -24,6 +25,7 @@ use kafka_protocol::messages::{MetadataRequest, MetadataResponse, TopicName};
 use kafka_protocol::protocol::StrBytes;
 use quire_client::Address;
 use quire_command::failure::Failure;
+use quire_command::output;
 use quire_kafka::standby::StandbyMessage;
 use quire_kafka::{Client, ClientError, Stage, TlsProblem, broker_addresses};
 use tokio::time::{Instant, sleep};
@@ -41,8 +43,10 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 pub struct KafkaCluster {
     /// The bootstrap addresses, as they were given.
     pub bootstrap: String,
-    /// The number of brokers at the start.
+    /// The number of brokers that ran at the start.
     pub brokers: u32,
+    /// The number of further brokers, which were down at the start.
+    pub brokers_down: u32,
     /// Whether the brokers are Quire's.
     pub is_quire: bool,
     addresses: Vec<(String, u16)>,
@@ -84,6 +88,7 @@ impl KafkaCluster {
         let mut cluster = KafkaCluster {
             bootstrap: bootstrap.to_owned(),
             brokers: 0,
+            brokers_down: 0,
             is_quire: false,
             addresses: addresses.into_iter().map(|address| (address.host, address.port)).collect(),
             security: properties.map(Security::read).transpose()?.unwrap_or_default(),
@@ -106,6 +111,11 @@ impl KafkaCluster {
             }
         }
         cluster.is_quire = client.version::<StandbyMessage>().is_ok();
+
+        match down_brokers::count(&mut client).await {
+            Ok(count) => cluster.brokers_down = count,
+            Err(error) => output::note(&format!("warning: cannot check whether a broker is down: {error}")),
+        }
         Ok(cluster)
     }
 
