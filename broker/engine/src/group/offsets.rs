@@ -149,6 +149,10 @@ impl Groups {
             // Other protocol types have no known subscriptions, so the group must be empty.
             self.existing_empty_group(&request.group)?;
         }
+        // A consumer whose metadata is not a subscription may read any topic, so it protects all offsets, as in Kafka.
+        let may_read_any = state.classic_protocol().is_some_and(|protocol| {
+            state.classic().values().any(|member| !member.has_subscription(protocol))
+        });
         let subscribed = state.subscribed_names();
         let subscribed: BTreeSet<TopicId> = subscribed
             .iter()
@@ -157,7 +161,7 @@ impl Groups {
             .collect_set();
         let mut change = GroupUpdate::of(self, &request.group, now);
         let outcomes = request.partitions.iter().map(|partition| {
-            if subscribed.contains(&partition.topic) {
+            if may_read_any || subscribed.contains(&partition.topic) {
                 return (*partition, DeleteOutcome::Subscribed);
             }
             change.remove_offset(*partition);

@@ -155,6 +155,16 @@ impl ClassicMember {
         self.protocols.iter().find(|known| &*known.name == protocol).map(|known| &known.metadata)
     }
 
+    /// Returns the member's metadata for the group's protocol, or for its favourite protocol until the group has selected one of its own.
+    fn current_metadata(&self, protocol: &ClassicProtocol) -> Option<&Bytes> {
+        self.metadata(&protocol.protocol).or_else(|| self.protocols.first().map(|first| &first.metadata))
+    }
+
+    /// Returns whether the member's metadata names its topics.
+    pub(in crate::group) fn has_subscription(&self, protocol: &ClassicProtocol) -> bool {
+        self.current_metadata(protocol).is_some_and(|metadata| decode_topics(metadata).is_some())
+    }
+
     /// Encodes an assignment for this consumer, in the version of its subscription.
     pub(in crate::group) fn encode_assignment(&self, partitions: &Partitions, known: &Topics) -> Bytes {
         let version = self.protocols.first().and_then(|first| FieldReader(&first.metadata).read_version());
@@ -174,8 +184,7 @@ impl<'a> TopicDecoder<'a> {
         protocol: &ClassicProtocol,
     ) -> TopicNames {
         let is_consumer = &*protocol.protocol_type == CONSUMER_PROTOCOL_TYPE;
-        let current = member.metadata(&protocol.protocol);
-        let metadata = current.or_else(|| member.protocols.first().map(|first| &first.metadata));
+        let metadata = member.current_metadata(protocol);
         metadata.filter(|_| is_consumer).and_then(|metadata| self.decode(metadata)).unwrap_or_default()
     }
 

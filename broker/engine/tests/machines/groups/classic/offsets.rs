@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use quire_engine::group::classic::request::JoinGroup;
 use quire_engine::group::coordinator::Input;
 use quire_engine::group::request::{
@@ -148,4 +149,26 @@ fn offsets_are_deleted_unless_a_member_reads_the_topic() {
     let protocols = protocols(&["sessioned"], &subscription(&[]));
     connect.join(JoinGroup { protocol_type: "connect".into(), protocols, ..consumer_join("worker") });
     assert_eq!(delete(&mut connect, Vec::new()), Err(ErrorCode::GroupNotEmpty), "it may read anything");
+}
+
+#[test]
+fn a_consumer_without_a_readable_subscription_protects_all_offsets() {
+    let partitions = vec![partition("a", 0)];
+    for (metadata, expected) in [
+        (Bytes::new(), DeleteOutcome::Subscribed),
+        (Bytes::from_static(b"not a subscription"), DeleteOutcome::Subscribed),
+        (subscription(&[]), DeleteOutcome::Deleted),
+    ] {
+        let mut classic = ClassicRig::with_topics(topics(&[("a", 1)]));
+        classic.commit(None, vec![offset(partitions[0], 4)]).expect("it is empty");
+        classic.join(JoinGroup { protocols: protocols(&["range"], &metadata), ..consumer_join("odd") });
+
+        let request = DeleteOffsets { group: GROUP.into(), partitions: partitions.clone() };
+        let Ok(Response::OffsetsDeleted(outcomes)) = classic.rig.request(Request::DeleteOffsets(request))
+        else {
+            panic!("each partition has an outcome");
+        };
+        assert_eq!(outcomes, [(partitions[0], expected)], "{metadata:?}");
+        assert_eq!(classic.rig.offsets().is_empty(), expected == DeleteOutcome::Deleted);
+    }
 }
