@@ -44,7 +44,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quire_protocol::rpc::control::{self, request, response};
-use quire_protocol::topic_config::{KEY_INDEX, TIMESTAMP_LIMITS};
+use quire_protocol::topic_config::{KEY_INDEX, find_noted};
 use quire_protocol::transaction::IsolationLevel;
 use quire_protocol::{BrokerId, CollectBTree, LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId};
 
@@ -526,10 +526,8 @@ impl Admin {
 
 fn decode_topic(connection: &Connection, topic: Option<control::Topic>) -> Result<TopicDescription, Error> {
     let topic = topic.ok_or_else(|| connection.protocol_error("its answer lacks the topic"))?;
-    // A broker sends these only among the effective values, and only if the topic stores them.
-    let limits = TIMESTAMP_LIMITS
-        .iter()
-        .filter_map(|name| Some(((*name).to_owned(), topic.config.get(*name)?.clone())));
+    // A broker sends the noted settings only among the effective values, and only if the topic stores them.
+    let noted = topic.config.iter().filter(|(name, _)| find_noted(name).is_some());
     Ok(TopicDescription {
         id: decode_topic_id(connection, &topic.id)?,
         name: topic.name,
@@ -539,7 +537,7 @@ fn decode_topic(connection: &Connection, topic: Option<control::Topic>) -> Resul
             .overrides
             .into_iter()
             .chain(topic.has_key_index.then(|| (KEY_INDEX.into(), "true".into())))
-            .chain(limits)
+            .chain(noted.map(|(name, value)| (name.clone(), value.clone())))
             .filter(|(name, _)| !topic.inherited.contains(name))
             .collect_map(),
         config: topic.config.into_iter().collect_map(),

@@ -174,7 +174,7 @@ fn new_topics_get_the_clusters_defaults() {
         dev.home.json(&["topic", "create", "flights", "--config", "flush.ms=5", "--json"]).remove(0);
     assert_eq!(created["partitions"].as_array().map(Vec::len), Some(3));
     assert_eq!(created["config"]["retention.ms"], "3600000");
-    assert_eq!(created["overrides"], serde_json::json!({}), "the value is inherited");
+    assert_eq!(created["overrides"], serde_json::json!({"flush.ms": "5"}), "the retention is inherited");
     let settings = dev.home.stdout(&["topic", "describe", "flights", "--settings"]);
     assert!(settings.contains("has no effect") && settings.matches("inherited").count() == 1, "{settings}");
     let table = dev.home.stdout(&["cluster", "defaults", "--unset", "partitions"]);

@@ -31,6 +31,7 @@ use quire_command::topic::settings::{
 };
 use quire_protocol::topic_config::archive as archive_config;
 use quire_protocol::topic_config::kafka::REQUESTED;
+use quire_protocol::topic_config::{TIMESTAMP_LIMITS, find_noted};
 use quire_protocol::{BrokerId, PartitionIndex};
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -355,6 +356,9 @@ fn format_headline(topic: &TopicDescription, palette: Palette) -> String {
     let shown = ["min.insync.replicas", "sync", "retention.ms", CLEANUP_POLICY_KEY];
     let inherited = topic.config.iter().filter(|(key, _)| is_inherited(topic, key));
     let others = topic.overrides.iter().chain(inherited).filter(|(key, _)| !shown.contains(&key.as_str()));
+    // The other noted settings have their own words in the headline, or appear only with `--settings`.
+    let others =
+        others.filter(|(key, _)| find_noted(key).is_none() || TIMESTAMP_LIMITS.contains(&key.as_str()));
     parts.extend(others.map(|(key, value)| format!("{key} {value}")));
     if archive_config::is_on(&topic.config, archive_config::ENABLE) {
         parts.push(format!("{} true", archive_config::ENABLE));

@@ -52,14 +52,11 @@ pub fn default_with_key_index<'a>(topic: &'a TopicDescription, key: &str) -> Opt
 
 /// Says where a setting's value comes from, or why it has no effect. The note is empty for a built-in default.
 pub fn setting_note(topic: &TopicDescription, key: &str) -> &'static str {
-    match topic_config::find(key).map(|setting| (setting.effect, setting.is_noted())) {
-        _ if topic.overrides.contains_key(key) => "set for this topic",
+    match topic_config::find(key).map(|setting| setting.effect) {
         None if key.ends_with(REQUESTED) => "the nearest possible value is in effect",
-        Some((Effect::Throttle, _)) => "applies while brokers have a throttle rate",
-        Some((Effect::None, _)) => "has no effect",
-        // A description does not say where the other noted values come from. Of those, only the archive's can be defaults of a cluster.
-        Some((Effect::Archive, _)) => "set for this topic, or inherited",
-        Some((_, true)) if !TIMESTAMP_LIMITS.contains(&key) => "set for this topic",
+        Some(Effect::Throttle) => "applies while brokers have a throttle rate",
+        Some(Effect::None) => "has no effect",
+        _ if topic.overrides.contains_key(key) => "set for this topic",
         _ if is_inherited(topic, key) => "inherited",
         _ => "",
     }
@@ -67,9 +64,7 @@ pub fn setting_note(topic: &TopicDescription, key: &str) -> &'static str {
 
 /// Whether the topic got another value than the built-in one, from the defaults of this cluster or of a mirror's source.
 pub fn is_inherited(topic: &TopicDescription, key: &str) -> bool {
-    let setting =
-        topic_config::find(key).filter(|setting| !setting.is_noted() || TIMESTAMP_LIMITS.contains(&key));
-    let (Some(setting), Some(value)) = (setting, topic.config.get(key)) else { return false };
+    let (Some(setting), Some(value)) = (topic_config::find(key), topic.config.get(key)) else { return false };
     !topic.overrides.contains_key(key) && *value != setting.default_value()
 }
 

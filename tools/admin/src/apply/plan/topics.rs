@@ -11,7 +11,7 @@ use quire_command::topic::settings::{
 use quire_protocol::limits;
 use quire_protocol::topic_config::kafka::REQUESTED;
 use quire_protocol::topic_config::{
-    DELETION_PROTECTION, THROTTLED_FOLLOWERS, THROTTLED_LEADERS, TIMESTAMP_LIMITS, TopicConfig, find_noted,
+    DELETION_PROTECTION, THROTTLED_FOLLOWERS, THROTTLED_LEADERS, TopicConfig,
 };
 
 use super::{Planner, Prune};
@@ -175,9 +175,7 @@ impl Planner<'_> {
         if !self.prune.contains(&Prune::Settings) {
             return Vec::new();
         }
-        // The overrides lack the noted settings, except for the topic's own limits on timestamps.
-        let is_other_noted = |key: &str| find_noted(key).is_some() && !TIMESTAMP_LIMITS.contains(&key);
-        let set = topic.config.keys().filter(|key| topic.overrides.contains_key(*key) || is_other_noted(key));
+        let set = topic.config.keys().filter(|key| topic.overrides.contains_key(*key));
         set.filter(|key| !wanted.config.contains_key(*key) && !NEVER_RESET.contains(&key.as_str()))
             .map(|key| {
                 let default = self.cluster.defaults.get(key).map(String::as_str);
