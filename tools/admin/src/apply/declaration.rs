@@ -8,6 +8,7 @@ use quire_client::acl::ResourceType;
 use quire_client::quota::{QuotaChange, QuotaEntity, QuotaName};
 use quire_client::{AclOperation, Permissions};
 use quire_command::flags::JsonArg;
+use quire_command::topic::settings::missing_unit_warning;
 use quire_engine::controller::access::quotas;
 use quire_engine::controller::image::acls;
 use quire_engine::{controller, group_config};
@@ -78,6 +79,8 @@ pub(super) struct DeclaredTopic {
     pub(super) replicas: Option<u32>,
     /// The values as a broker describes them.
     pub(super) config: BTreeMap<String, String>,
+    /// The warning for each setting that probably lacks its unit. Only the value as it was written shows that.
+    pub(super) unit_warnings: BTreeMap<String, String>,
 }
 
 pub(super) enum SecretSource<'a> {
@@ -136,11 +139,16 @@ impl Declaration {
             partitions: entry.count("partitions", limits::TOPIC_PARTITIONS_MAX)?,
             replicas: entry.count("replicas", limits::REPLICAS_MAX as u32)?,
             config: BTreeMap::new(),
+            unit_warnings: BTreeMap::new(),
         };
         if let Some(config) = entry.node("config") {
-            let read_value =
-                |name: &str, given: &str| described_value(name, given).map_err(|why| why.to_string());
-            read_settings(entry, "", config, read_value, &mut topic.config)?;
+            let mut read_value = |name: &str, given: &str| {
+                if let Some(warning) = missing_unit_warning(name, &plain_number(given)) {
+                    topic.unit_warnings.insert(name.to_owned(), warning);
+                }
+                described_value(name, given).map_err(|why| why.to_string())
+            };
+            read_settings(entry, "", config, &mut read_value, &mut topic.config)?;
         }
         insert_once(&mut self.topics, name.to_owned(), topic, entry)
     }
@@ -150,7 +158,7 @@ impl Declaration {
         group_name::check(name).map_err(|why| entry.problem("name", why))?;
         let mut group = DeclaredGroup { at: entry.at, config: BTreeMap::new() };
         if let Some(config) = entry.node("config") {
-            read_settings(entry, "", config, stored_group_value, &mut group.config)?;
+            read_settings(entry, "", config, &mut stored_group_value, &mut group.config)?;
         }
         insert_once(&mut self.groups, name.to_owned(), group, entry)
     }
@@ -283,7 +291,7 @@ fn read_settings(
     entry: &Fields,
     name: &str,
     node: &Node,
-    read_value: fn(&str, &str) -> Result<String, String>,
+    read_value: &mut dyn FnMut(&str, &str) -> Result<String, String>,
     config: &mut BTreeMap<String, String>,
 ) -> Result<(), Problem> {
     let refuse = |why: String| Err(Problem { at: node.at, ..entry.problem("config", why) });

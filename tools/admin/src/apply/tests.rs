@@ -42,6 +42,18 @@ fn toml_and_json_give_the_same_changes_with_denials_first() {
 }
 
 #[test]
+fn a_low_retention_without_a_unit_gets_a_warning() {
+    for (value, expected) in [("30", true), ("3e+01", true), ("'30ms'", false), ("604800000", false)] {
+        let text = format!("[[topics]]\nname = 't'\nconfig.retention.ms = {value}");
+        let Ok(declared) = Declaration::parse(&text, &|_| Ok(Vec::new())) else { panic!("{text}") };
+        let plan = Plan::new(&declared, &ClusterState { brokers: 1, ..ClusterState::default() }, &[]);
+        let is_warned =
+            plan.warnings.iter().any(|warning| warning.starts_with("topic t: retention.ms=30 has no unit"));
+        assert_eq!(is_warned, expected, "{value}");
+    }
+}
+
+#[test]
 fn a_mistake_is_named_with_its_line_and_key_and_without_secrets() {
     for (text, expected) in [
         ("# values\ntopics:\n  - name: t", "line 2: this is YAML"),

@@ -101,6 +101,7 @@ impl Planner<'_> {
         ];
         for (key, value) in &wanted.config {
             topic = topic.config(key, value);
+            self.warn_of_missing_unit(name, wanted, key);
             fields.push(FieldChange::new(key, None, Some(value)));
         }
         config_after(&self.cluster.defaults, &fields)?;
@@ -117,6 +118,7 @@ impl Planner<'_> {
             let is_adjusted = key == MIN_IN_SYNC && replica_change.is_some();
             if current_value(topic, key) != Some(value) || is_adjusted {
                 alteration = alteration.set(key, value);
+                self.warn_of_missing_unit(name, wanted, key);
                 fields.push(FieldChange::new(key, current_value(topic, key), Some(value)));
                 self.plan
                     .warnings
@@ -168,6 +170,10 @@ impl Planner<'_> {
                 .push(Change { may_lose_data, ..Change::new(name, Request::AlterTopic(alteration), fields) });
         }
         Ok(())
+    }
+
+    fn warn_of_missing_unit(&mut self, name: &str, wanted: &DeclaredTopic, key: &str) {
+        self.plan.warnings.extend(wanted.unit_warnings.get(key).map(|why| format!("topic {name}: {why}")));
     }
 
     /// Returns the settings that pruning resets to the cluster's defaults.
