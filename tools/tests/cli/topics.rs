@@ -154,6 +154,10 @@ fn trimmed_topic_is_read_from_log_start() {
             "{notes}"
         );
     }
+    for (to, is_warned) in [("1h", true), ("beginning", false)] {
+        let (_, notes) = home.output(&["group", "reset", "g", "--to", to, "--dry-run"], 0);
+        assert_eq!(notes.contains("were deleted from 1 partition of t"), is_warned, "{notes}");
+    }
     let gone = home.expect_failure(&["consume", "t", "--from", "1"], 1);
     assert!(gone.contains("--from beginning reads what there is; partition 0 begins at 3"), "{gone}");
     let beyond = home.expect_failure(&["consume", "t", "--from", "9"], 1);

@@ -4,6 +4,7 @@ pub mod away;
 pub mod blocking;
 pub mod confirmation;
 pub mod dead_letters;
+pub mod deleted_start;
 pub mod deletion;
 pub mod explain;
 pub mod losses;

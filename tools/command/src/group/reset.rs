@@ -9,7 +9,7 @@ use quire_client::{
 use quire_protocol::CollectBTree;
 use quire_protocol::{command, retry, sent_letters};
 
-use super::{away, group_failure, group_failure_with_nearest, running, snapshot, warnings};
+use super::{away, deleted_start, group_failure, group_failure_with_nearest, running, snapshot, warnings};
 use crate::advice;
 use crate::connect;
 use crate::failure::Failure;
@@ -306,6 +306,9 @@ pub async fn plan(client: &Client, request: &Request) -> Result<Plan, Failure> {
     if request.is_forward_only {
         keep_forward_moves(&mut plan);
     }
+    if let Target::To(Position::Timestamp(from)) = request.target {
+        warn_of_deleted_starts(client, from, &mut plan).await;
+    }
     let moves_an_offset = plan.changes.iter().any(|change| change.from != Some(change.to));
     if let Some(last_reset) = last_reset
         && moves_an_offset
@@ -344,6 +347,14 @@ fn check_own_offsets(report: &GroupReport, plan: &mut Plan) -> Result<(), Failur
     plan.has_side_effects = true;
     plan.notes.push(format!("warning: {what}; change the offsets there before you resume the group"));
     Ok(())
+}
+
+async fn warn_of_deleted_starts(client: &Client, from: Timestamp, plan: &mut Plan) {
+    let by_topic = Vec::from_iter(plan.changes.chunk_by(|a, b| a.topic == b.topic));
+    for changes in by_topic {
+        let partitions = changes.iter().map(|change| change.id.partition).collect();
+        plan.notes.extend(deleted_start::find_warning(client, &changes[0].topic, partitions, from).await);
+    }
 }
 
 async fn warn_of_skipped_records(

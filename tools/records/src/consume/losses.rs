@@ -7,10 +7,10 @@ use std::time::Duration;
 use quire_client::{Client, GroupLoss, TopicDescription};
 use quire_command::advice;
 use quire_command::failure::Failure;
+use quire_command::group::deleted_start;
 use quire_command::group::explain::describe_loss;
-use quire_command::{output, time};
-use quire_protocol::transaction::IsolationLevel;
-use quire_protocol::{TimeRange, Timestamp};
+use quire_command::output;
+use quire_protocol::Timestamp;
 
 /// A coordinator that is down must not delay the command for long.
 const LOOKUP_TIME_MAX: Duration = Duration::from_secs(3);
@@ -73,17 +73,9 @@ pub(super) async fn warn_of_deleted_start(
             .map(|offset| offset.id.partition)
             .collect();
         let new = topic.partitions.iter().map(|it| it.partition).filter(|index| !committed.contains(index));
-        let times = TimeRange { from: Some(from), until: None };
-        admin.list_time_range(&topic.name, new, times, IsolationLevel::ReadUncommitted).await
+        deleted_start::find_warning(client, &topic.name, new.collect(), from).await
     };
-    let Ok(Ok(mut starts)) = tokio::time::timeout(LOOKUP_TIME_MAX, lookup).await else { return };
-
-    starts.retain(|start| start.has_deleted_records);
-    if !starts.is_empty() {
-        output::note(&format!(
-            "warning: records since {} were deleted from {}: the group starts with those that are left",
-            time::show(from),
-            output::counted(starts.len() as u64, "partition")
-        ));
+    if let Ok(Some(warning)) = tokio::time::timeout(LOOKUP_TIME_MAX, lookup).await {
+        output::note(&warning);
     }
 }
