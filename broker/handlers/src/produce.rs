@@ -280,9 +280,6 @@ impl<'a> Appender<'a> {
                 "the broker is cut off from the cluster: ask another one",
             ));
         }
-        Ok(())
-    }
-
 
         // The topic may have grown since the stream was opened. A writer that uses the new count would not look for this batch here.
         if let Some(attempt) = &self.condition
@@ -291,6 +288,9 @@ impl<'a> Appender<'a> {
         {
             keys::check_placement(self.partition.caller, self.partition.id(), attempt.partition_count)?;
         }
+        Ok(())
+    }
+
     fn count(&self, batch: &Batch) {
         let caller = self.partition.caller;
         let metrics = &caller.context.metrics;

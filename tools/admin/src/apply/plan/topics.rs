@@ -11,7 +11,7 @@ use quire_command::topic::settings::{
 use quire_protocol::limits;
 use quire_protocol::topic_config::kafka::REQUESTED;
 use quire_protocol::topic_config::{
-    DELETION_PROTECTION, THROTTLED_FOLLOWERS, THROTTLED_LEADERS, TIMESTAMP_LIMITS, TopicConfig, find_noted,
+    DELETION_PROTECTION, THROTTLED_FOLLOWERS, THROTTLED_LEADERS, TopicConfig,
 };
 
 use super::{Planner, Prune};
@@ -101,6 +101,7 @@ impl Planner<'_> {
         ];
         for (key, value) in &wanted.config {
             topic = topic.config(key, value);
+            self.warn_of_missing_unit(name, wanted, key);
             fields.push(FieldChange::new(key, None, Some(value)));
         }
         config_after(&self.cluster.defaults, &fields)?;
@@ -117,6 +118,7 @@ impl Planner<'_> {
             let is_adjusted = key == MIN_IN_SYNC && replica_change.is_some();
             if current_value(topic, key) != Some(value) || is_adjusted {
                 alteration = alteration.set(key, value);
+                self.warn_of_missing_unit(name, wanted, key);
                 fields.push(FieldChange::new(key, current_value(topic, key), Some(value)));
                 self.plan
                     .warnings
@@ -170,14 +172,16 @@ impl Planner<'_> {
         Ok(())
     }
 
+    fn warn_of_missing_unit(&mut self, name: &str, wanted: &DeclaredTopic, key: &str) {
+        self.plan.warnings.extend(wanted.unit_warnings.get(key).map(|why| format!("topic {name}: {why}")));
+    }
+
     /// Returns the settings that pruning resets to the cluster's defaults.
     fn resets(&self, topic: &TopicDescription, wanted: &DeclaredTopic) -> Vec<FieldChange> {
         if !self.prune.contains(&Prune::Settings) {
             return Vec::new();
         }
-        // The overrides lack the noted settings, except for the topic's own limits on timestamps.
-        let is_other_noted = |key: &str| find_noted(key).is_some() && !TIMESTAMP_LIMITS.contains(&key);
-        let set = topic.config.keys().filter(|key| topic.overrides.contains_key(*key) || is_other_noted(key));
+        let set = topic.config.keys().filter(|key| topic.overrides.contains_key(*key));
         set.filter(|key| !wanted.config.contains_key(*key) && !NEVER_RESET.contains(&key.as_str()))
             .map(|key| {
                 let default = self.cluster.defaults.get(key).map(String::as_str);
