@@ -36,6 +36,11 @@ pub trait Clock: Debug + Send + Sync + 'static {
     /// Returns the current time.
     fn now(&self) -> Now;
 
+    /// Returns only the monotonic time, which may be cheaper.
+    fn time(&self) -> Time {
+        self.now().time
+    }
+
     /// Checks the wall clock against the time of the last metadata change before this start.
     fn check_not_before(&self, _earlier: Timestamp) {}
 }
@@ -233,6 +238,10 @@ impl Clock for SystemClock {
         let awaits_verdict = state.awaits_verdict.load(Ordering::Acquire);
         let timestamp = TimestampFloor(state.lead_ms.load(Ordering::Relaxed)).next_timestamp(time, wall);
         Now { time, timestamp, wall, is_trusted, awaits_verdict }
+    }
+
+    fn time(&self) -> Time {
+        Time::after_origin(self.origin.elapsed())
     }
 
     fn check_not_before(&self, earlier: Timestamp) {
