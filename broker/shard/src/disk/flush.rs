@@ -226,7 +226,7 @@ impl Worker {
             Ok(results) => {
                 // A shard wakes after all results, so that the appends share one round, and the followers' rolls one group.
                 for (done, (partition, back, _)) in results.into_iter().zip(&origins) {
-                    drop(back.events.send(Event::Done(*partition, done)));
+                    back.events.send([Event::Done(*partition, done)]);
                 }
                 origins.iter().for_each(|(_, back, _)| back.thread.unpark());
             }

@@ -6,19 +6,18 @@ use std::task::Wake;
 use std::thread::Thread;
 use std::time::Duration;
 
-use crossbeam_channel::Sender;
 use quire_engine::controller::partitions::handover::LeavingPartitions;
 use quire_protocol::TopicPartition;
 use tokio::sync::{Notify, mpsc};
 
 use crate::event::Event;
-use crate::request::Request;
+use crate::event::queue::EventSender;
 
 /// The two queues of one shard.
 #[derive(Debug, Clone)]
 pub(crate) struct ShardSender {
     /// The queue for request handlers. It is bounded, so senders wait.
-    pub(crate) requests: mpsc::Sender<Request>,
+    pub(crate) requests: mpsc::Sender<Event>,
     /// The queue for control events. Sending to it never blocks.
     pub(crate) direct: DirectSender,
     pub(crate) light_nanos: Arc<AtomicU64>,
@@ -27,7 +26,7 @@ pub(crate) struct ShardSender {
 /// Sends events to a shard without blocking. The queue is bounded in effect: two file jobs per partition.
 #[derive(Debug, Clone)]
 pub(crate) struct DirectSender {
-    pub(crate) events: Sender<Event>,
+    pub(crate) events: EventSender,
     pub(crate) thread: Thread,
     pub(crate) task: Arc<Notify>,
 }
@@ -44,15 +43,16 @@ impl Wake for TaskWaker {
 impl DirectSender {
     /// Sends an event and wakes the shard's thread. A stopped shard expects no events, so they are dropped.
     pub(crate) fn send(&self, event: Event) {
-        if self.events.send(event).is_ok() {
-            self.thread.unpark();
-        }
+        self.events.send([event]);
+        self.thread.unpark();
     }
 
     /// Like [`DirectSender::send`], for the events of small writes. Wakes the shard's task, which may run their round itself.
     pub(crate) fn send_batched(&self, events: impl IntoIterator<Item = Event>) {
-        events.into_iter().for_each(|event| drop(self.events.send(event)));
-        self.task.notify_one();
+        // If the queue has events, their sender wakes the task or the thread, which then takes these too.
+        if self.events.send(events) {
+            self.task.notify_one();
+        }
     }
 }
 

@@ -21,6 +21,7 @@ use tokio::sync::{Notify, mpsc, oneshot, watch};
 use crate::assigner::Assigner;
 use crate::disk::flush::{FlusherQueue, Flushers};
 use crate::disk_health::DiskHealth;
+use crate::event::queue::event_queue;
 use crate::event::router::{DirectSender, Router, ShardSender, TaskWaker};
 use crate::event::{Closed, Event, Outgoing};
 use crate::event_loop::run::{self, EventLoop, Inbox, Outputs, SharedLoop};
@@ -198,7 +199,7 @@ fn start_shard(
     budgets: &Budgets,
 ) -> io::Result<ShardThread> {
     let (requests, requests_in) = mpsc::channel(limits::SHARD_QUEUE_EVENTS);
-    let (direct, direct_in) = crossbeam_channel::unbounded();
+    let (direct, direct_in) = event_queue();
     let task = Arc::new(Notify::new());
     let waker = Waker::from(Arc::new(TaskWaker(Arc::clone(&task))));
     let inbox = Inbox { requests: requests_in, waker, direct: direct_in };

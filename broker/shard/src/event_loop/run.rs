@@ -12,7 +12,6 @@ use std::task::{Context, Poll, Waker};
 use std::thread::{self, Thread};
 use std::time::Duration;
 
-use crossbeam_channel::Receiver;
 use quire_engine::time::Time;
 use quire_host::clock::{Clock, Now};
 use quire_protocol::sync::lock;
@@ -24,9 +23,9 @@ use tokio::time::{Instant, sleep};
 use super::placement::{Placement, may_hold_network_thread};
 use crate::disk::flush::FlusherQueue;
 use crate::disk_health::{DiskHealth, WriteBlocker};
+use crate::event::queue::EventReceiver;
 use crate::event::router::DirectSender;
 use crate::event::{Event, Outgoing};
-use crate::request::Request;
 use crate::shard::Shard;
 use crate::task::Task;
 
@@ -37,10 +36,10 @@ const CLOSING_CHECK_INTERVAL: Duration = Duration::from_millis(5);
 
 /// A shard's two queues. Handlers wait for room in `requests`; `direct` never blocks.
 pub(super) struct Inbox {
-    pub(super) requests: mpsc::Receiver<Request>,
+    pub(super) requests: mpsc::Receiver<Event>,
     /// Wakes the shard's task when a request arrives in the empty queue.
     pub(super) waker: Waker,
-    pub(super) direct: Receiver<Event>,
+    pub(super) direct: EventReceiver,
 }
 
 pub(super) struct Outputs {
@@ -61,8 +60,6 @@ pub(super) struct EventLoop {
     inbox: Inbox,
     outputs: Outputs,
     clock: Arc<dyn Clock>,
-    /// The requests on their way from the queue to `events`. Only the memory outlasts a round.
-    requests: Vec<Request>,
     /// The events of the next round.
     events: Vec<Event>,
     tasks: Vec<(TopicPartition, Task)>,
@@ -140,7 +137,6 @@ impl EventLoop {
             inbox,
             outputs,
             clock,
-            requests: Vec::new(),
             events: Vec::new(),
             tasks: Vec::new(),
             write_blocker: None,
@@ -205,13 +201,13 @@ impl EventLoop {
                 self.inbox.waker.wake_by_ref();
                 break;
             }
-            match self.inbox.requests.poll_recv_many(&mut context, &mut self.requests, room) {
+            match self.inbox.requests.poll_recv_many(&mut context, &mut self.events, room) {
                 // The next sender wakes the task. If all senders are gone, only direct events can come.
                 Poll::Pending | Poll::Ready(0) => break,
-                Poll::Ready(_) => self.events.extend(self.requests.drain(..).map(Event::from)),
+                Poll::Ready(_) => {}
             }
         }
-        self.events.extend(self.inbox.direct.try_iter());
+        self.inbox.direct.take_into(&mut self.events);
     }
 
     /// Applies the collected events, and then writes, sends and replies once. Returns the time at which the round ended.
@@ -231,7 +227,7 @@ impl EventLoop {
             self.outputs.flushers.scrub(step, &self.outputs.back);
         }
 
-        let ended = self.clock.now().time;
+        let ended = self.clock.time();
         let held = ended.since(now.time);
         if held >= RECORDED_ROUND_TIME_MIN {
             self.shard.metrics().held_seconds.record(held);
@@ -284,7 +280,7 @@ impl EventLoop {
         let now = self.clock.now();
         self.inbox.requests.close();
         while let Ok(request) = self.inbox.requests.try_recv() {
-            self.shard.apply(now, request.into(), &mut Vec::new());
+            self.shard.apply(now, request, &mut Vec::new());
         }
     }
 }

@@ -32,10 +32,11 @@ use tokio::time::timeout;
 
 use crate::assignment::{Assignment, Election};
 use crate::error::RequestError;
+use crate::event::Event;
 use crate::handle::repair::Holes;
 use crate::handle::survey::LastSurvey;
 use crate::request::reply::ReplyCollector;
-use crate::request::{CopyRequest, ProduceRequest, Request};
+use crate::request::{CopyRequest, ProduceRequest};
 pub use role::PartitionRole;
 use role::RoleSources;
 
@@ -138,7 +139,7 @@ pub struct SharedPartition {
     topic: ArcSwapOption<Arc<str>>,
     /// The metadata recorded the log as on disk when the partition was assigned to this process.
     pub(crate) is_held: bool,
-    queue: mpsc::Sender<Request>,
+    queue: mpsc::Sender<Event>,
     /// The assignment that the shard has applied.
     assignment: ArcSwap<Assignment>,
     /// The assignment last sent to the shard, which may not be applied yet.
@@ -265,7 +266,7 @@ impl PartitionHandle {
             Ok(room) => room,
             Err(_) => self.0.queue.reserve().await.map_err(|_| RequestError::shutting_down())?,
         };
-        room.send(Request::Produce(self.0.id, request));
+        room.send(Event::Produce(self.0.id, request));
         Ok(())
     }
 
@@ -302,7 +303,7 @@ impl PartitionHandle {
         let (reply, end) = oneshot::channel();
         self.0
             .queue
-            .send(Request::Copy(self.0.id, request, reply))
+            .send(Event::Copy(self.0.id, request, reply))
             .await
             .map_err(|_| RequestError::shutting_down())?;
         end.await.map_err(|_| RequestError::shutting_down())?
@@ -317,7 +318,7 @@ impl PartitionHandle {
         let mut changes = self.changes();
         loop {
             let to = self.reader().open_transactions().first().map_or(to, |open| to.min(open.first_offset));
-            let request = Request::Trim { partition: self.0.id, to };
+            let request = Event::Trim { partition: self.0.id, to };
             self.0.queue.send(request).await.map_err(|_| RequestError::shutting_down())?;
             let is_over = |watermarks: &Watermarks| {
                 watermarks.is_closed || watermarks.log_start.min(self.log_start()) >= to
@@ -338,7 +339,7 @@ impl PartitionHandle {
         only: Option<ProducerId>,
     ) -> Result<Vec<ProducerDescription>, RequestError> {
         let (reply, producers) = oneshot::channel();
-        let request = Request::DescribeProducers { partition: self.0.id, only, reply };
+        let request = Event::DescribeProducers { partition: self.0.id, only, reply };
         self.0.queue.send(request).await.map_err(|_| RequestError::shutting_down())?;
         producers.await.map_err(|_| {
             RequestError::unavailable("this broker's replica is not open, or is damaged; try again")
@@ -409,7 +410,7 @@ impl SharedPartition {
     pub fn new(
         id: TopicPartition,
         is_held: bool,
-        queue: mpsc::Sender<Request>,
+        queue: mpsc::Sender<Event>,
         assignment: Arc<Assignment>,
         config: Arc<TopicConfig>,
     ) -> SharedPartition {
@@ -470,7 +471,7 @@ impl SharedPartition {
     /// Reports damage that a reader found to the shard.
     pub(crate) async fn report_read_error(&self, error: ReadError) {
         // A stopped shard accepts no more records anyway.
-        let _ = self.queue.send(Request::ReadFailed { partition: self.id, error }).await;
+        let _ = self.queue.send(Event::ReadFailed { partition: self.id, error }).await;
     }
 
     pub(crate) fn holes(&self) -> Arc<Holes> {
@@ -486,7 +487,7 @@ impl SharedPartition {
     /// Reports to the shard that the whole log must count as damaged.
     pub(crate) async fn report_damage(&self, what: String) {
         // A stopped shard accepts no more records anyway.
-        let _ = self.queue.send(Request::Damaged { partition: self.id, what }).await;
+        let _ = self.queue.send(Event::Damaged { partition: self.id, what }).await;
     }
 
     /// Notes that the replica is elected, and returns whether it may give up records for that. It may do so once for each unclean

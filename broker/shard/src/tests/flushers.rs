@@ -1,6 +1,7 @@
 //! Checks that slow kinds of jobs do not delay the others.
 
 use std::assert_matches;
+use std::time::Instant;
 
 use quire_protocol::CollectBTree;
 use quire_storage::disk::Disk;
@@ -9,6 +10,7 @@ use quire_storage::{JobOptions, Journal, JournalOptions, NewBatch};
 use super::*;
 use crate::disk::flush::Flushers;
 use crate::disk_health::DiskHealth;
+use crate::event::queue::{EventReceiver, event_queue};
 use crate::event::router::DirectSender;
 use crate::task::key_lookup::KeyLookup;
 use crate::testing::SharedMetadata;
@@ -25,7 +27,8 @@ fn a_file_job_does_not_wait_behind_a_log_that_is_opened_or_a_key_lookup() {
     disk.create_dir_all(&dir).expect("the disk has room");
     let back = |events| DirectSender { events, thread: std::thread::current(), task: Arc::default() };
     // Block the only opener thread: its result is never received.
-    let (untaken, receiver) = crossbeam_channel::bounded(0);
+    let (untaken, receiver) = event_queue();
+    let blocked = receiver.block_senders();
     let open = Task::Open {
         disk: Arc::new(disk.clone()),
         dir: dir.join("0"),
@@ -47,11 +50,10 @@ fn a_file_job_does_not_wait_behind_a_log_that_is_opened_or_a_key_lookup() {
     let batches = vec![NewBatch { header, bytes: bytes[..].into() }];
     log.append(batches, CONTEXT).expect_err("there is no segment yet");
     let job = log.next_job(JobOptions { sync: false }).expect("a job creates the segment");
-    let (events, done) = crossbeam_channel::unbounded();
+    let (events, done) = event_queue();
     queue.submit(PARTITION, Task::Job(job), &back(events));
-    let event = done.recv_timeout(Duration::from_secs(20)).expect("the job is done");
-    assert_matches!(event, Event::Done(PARTITION, TaskDone::Job(_)));
-    drop((receiver, queue));
+    assert_matches!(wait_for_events(&done, 1)[..], [Event::Done(PARTITION, TaskDone::Job(_))]);
+    drop((blocked, queue));
     flushers.join();
 }
 
@@ -84,16 +86,17 @@ fn no_other_job_waits_behind_a_job_of_a_key_index() {
     };
     let back = |events| DirectSender { events, thread: std::thread::current(), task: Arc::default() };
     // These jobs block their threads: their results are never received.
-    let (untaken, receiver) = crossbeam_channel::bounded(0);
+    let (untaken, receiver) = event_queue();
+    let blocked = receiver.block_senders();
     for kind in [JobKind::IndexKeys, JobKind::BuildKeyIndex] {
         queue.submit(PARTITION, job_of_new_log(kind), &back(untaken.clone()));
     }
     for kind in [JobKind::Sync, JobKind::Compact] {
-        let (events, done) = crossbeam_channel::unbounded();
+        let (events, done) = event_queue();
         queue.submit(PARTITION, job_of_new_log(kind), &back(events));
-        assert!(done.recv_timeout(TIMEOUT).is_ok(), "{kind:?} waits");
+        assert_eq!(wait_for_events(&done, 1).len(), 1, "{kind:?} waits");
     }
-    drop((receiver, queue));
+    drop((blocked, queue));
     flushers.join();
 }
 
@@ -103,7 +106,7 @@ fn many_first_writes_and_closes_share_their_syncs() {
     for has_barrier in [true, false] {
         let health = DiskHealth::new(1, 5, Duration::from_secs(5), SharedMetadata::new());
         let (queue, flushers) = Flushers::start(4, 4, &ShardMetrics::none(), &health).expect("threads start");
-        let (events, done) = crossbeam_channel::unbounded();
+        let (events, done) = event_queue();
         let back = DirectSender { events, thread: std::thread::current(), task: Arc::default() };
         let disk = SimDisk::new(1);
         disk.set_has_barrier(has_barrier);
@@ -114,8 +117,10 @@ fn many_first_writes_and_closes_share_their_syncs() {
             let numbered =
                 (0..).zip(tasks).map(|(number, task)| (partition(number), task, tracing::Span::none()));
             queue.submit_together(numbered.collect(), &back);
-            let results = (0..LOGS).map(|_| match done.recv_timeout(TIMEOUT) {
-                Ok(Event::Done(partition, done)) => (partition, done),
+            let events = wait_for_events(&done, LOGS as usize);
+            assert_eq!(events.len(), LOGS as usize);
+            let results = events.into_iter().map(|event| match event {
+                Event::Done(partition, done) => (partition, done),
                 other => panic!("{other:?}"),
             });
             (results.collect_map().into_values(), syncs() - before)
@@ -152,6 +157,19 @@ fn many_first_writes_and_closes_share_their_syncs() {
         assert_eq!(syncs, if has_barrier { LOGS + 2 * 5 } else { 9 * LOGS });
         drop(queue);
         flushers.join();
+    }
+}
+
+/// Returns the events once there are `count`, or those that arrive before the timeout.
+fn wait_for_events(receiver: &EventReceiver, count: usize) -> Vec<Event> {
+    let deadline = Instant::now() + TIMEOUT;
+    let mut events = Vec::new();
+    loop {
+        receiver.take_into(&mut events);
+        match deadline.checked_duration_since(Instant::now()) {
+            Some(left) if events.len() < count => std::thread::park_timeout(left),
+            _ => return events,
+        }
     }
 }
 
