@@ -59,6 +59,8 @@ pub struct ForFollower {
     pub moved: FxHashMap<u32, Option<RecentFrames>>,
     /// The bytes of frames that were added to `moved`.
     recent_bytes: usize,
+    /// `moved` has slots, and the stream's task was not woken for them yet.
+    needs_wake: bool,
     /// Additional bytes that the follower allows to be sent, by the partition's number on the stream.
     pub credit: FxHashMap<u32, u64>,
     /// The stream's numbers for the partitions whose follow requests were cancelled.
@@ -75,10 +77,11 @@ impl ForFollower {
     }
 
     fn clear(&mut self) {
-        let ForFollower { answers, moved, recent_bytes, credit, forgotten } = self;
+        let ForFollower { answers, moved, recent_bytes, needs_wake, credit, forgotten } = self;
         answers.clear();
         moved.clear();
         *recent_bytes = 0;
+        *needs_wake = false;
         credit.clear();
         forgotten.clear();
     }
@@ -121,6 +124,7 @@ impl Downlink {
     /// Notes that a partition has changed. [`Downlink::flush`] must follow.
     pub(crate) fn mark_moved(&self, slot: u32, recent: Option<RecentFrames>) {
         let mut mailbox = self.lock();
+        mailbox.needs_wake |= mailbox.moved.is_empty();
         mailbox.recent_bytes += recent.as_ref().map_or(0, |recent| recent.bytes.len());
         let has_room = mailbox.recent_bytes <= RECENT_BYTES_MAX;
         // Earlier frames stay, because the stream must send those first.
@@ -130,9 +134,9 @@ impl Downlink {
         }
     }
 
-    /// Wakes the stream's task if partitions have changed.
+    /// Wakes the stream's task if partitions have changed. Each partition calls this, and a second wake-up would cost the task an empty pass.
     pub(crate) fn flush(&self) {
-        if !self.lock().moved.is_empty() {
+        if std::mem::take(&mut self.lock().needs_wake) {
             self.wake.notify_one();
         }
     }
@@ -354,6 +358,19 @@ mod tests {
         assert_eq!(woken(), [false; 2]);
         flush();
         assert_eq!(woken(), [true; 2]);
+    }
+
+    #[test]
+    fn a_stream_is_woken_once_until_it_takes_its_mailbox() {
+        let downlink = Downlink::new(BrokerId(1));
+        let wakes = |slot| {
+            downlink.mark_moved(slot, None);
+            downlink.flush();
+            downlink.changed().now_or_never().is_some()
+        };
+        assert_eq!([wakes(3), wakes(4)], [true, false]);
+        assert_eq!(downlink.take().moved.len(), 2);
+        assert!(wakes(3));
     }
 
     #[test]
