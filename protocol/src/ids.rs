@@ -2,11 +2,20 @@
 
 use std::cmp::Ordering;
 use std::fmt;
+use std::hash::{Hash, Hasher};
 use std::str::FromStr;
 
 /// A topic's unique id. A topic that is deleted and recreated under the same name gets a new one.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, Default)]
 pub struct TopicId(pub [u8; 16]);
+
+/// Hashes one number, because a hasher treats an array as a slice of any length.
+impl Hash for TopicId {
+    #[inline]
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        state.write_u128(u128::from_le_bytes(self.0));
+    }
+}
 
 /// Byte order, without a call to `memcmp`, because shards look up a partition for every event.
 impl Ord for TopicId {

@@ -276,8 +276,10 @@ impl Shard {
             };
             if has_repair_failed {
                 self.update_leader_link(now, id);
+                self.send_outbound(id);
+            } else {
+                self.replication.send_outbound(id, partition);
             }
-            self.send_outbound(id);
         }
         self.jobs = jobs;
         self.evict_producers(now);
@@ -373,10 +375,8 @@ impl Shard {
     }
 
     fn mark_dirty(&mut self, id: TopicPartition) {
-        if let Some(Slot::Open { partition, .. }) = self.slots.get_mut(&id)
-            && !std::mem::replace(&mut partition.is_touched, true)
-        {
-            self.touched.push(id);
+        if let Some(Slot::Open { partition, .. }) = self.slots.get_mut(&id) {
+            touch(&mut self.touched, id, partition);
         }
     }
 
@@ -384,9 +384,7 @@ impl Shard {
     fn partition_to_write(&mut self, id: TopicPartition) -> Result<&mut Partition, RequestError> {
         match self.slots.get_mut(&id) {
             Some(Slot::Open { partition, .. }) => {
-                if !std::mem::replace(&mut partition.is_touched, true) {
-                    self.touched.push(id);
-                }
+                touch(&mut self.touched, id, partition);
                 Ok(partition)
             }
             // The partition was released since the handle was looked up, or is being reopened.
@@ -424,9 +422,16 @@ impl Shard {
     fn on_job_done(&mut self, now: Now, id: TopicPartition, done: JobDone, rebuilt: Option<LoadedProducers>) {
         if let Some(Slot::Open { partition, .. }) = self.slots.get_mut(&id) {
             partition.on_job_done(now, done, rebuilt);
+            touch(&mut self.touched, id, partition);
         }
-        self.mark_dirty(id);
         self.compact_next(now);
         self.update_leader_link(now, id);
+    }
+}
+
+/// Schedules a partition for the end of the round. The caller has looked the partition up.
+fn touch(touched: &mut Vec<TopicPartition>, id: TopicPartition, partition: &mut Partition) {
+    if !std::mem::replace(&mut partition.is_touched, true) {
+        touched.push(id);
     }
 }

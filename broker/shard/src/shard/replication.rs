@@ -13,8 +13,8 @@ use crate::follower::credit::{CreditPool, CreditWindow};
 use crate::link::Uplink;
 use crate::partition::Partition;
 use crate::replica::outbound::Outbound;
-use crate::shard::Shard;
 use crate::shard::slots::Slot;
+use crate::shard::{Shard, touch};
 
 #[derive(Debug)]
 pub(crate) struct FollowedLeaders {
@@ -106,6 +106,56 @@ impl FollowedLeaders {
         }
     }
 
+    /// Passes on a partition's requests, and its progress.
+    pub(super) fn send_outbound(&mut self, id: TopicPartition, partition: &mut Partition) {
+        for outbound in partition.take_outbound() {
+            match outbound {
+                Outbound::Follow { leader, leader_epoch, broker_epoch, last_epoch, end, offer } => {
+                    let slot = self.allocate_slot(id);
+                    let window = CreditWindow::new(Arc::clone(&self.credit_pool));
+                    let credit = partition.on_follow_request(slot, window);
+                    let follow = Follow {
+                        slot,
+                        partition: id,
+                        leader_epoch,
+                        broker_epoch,
+                        last_epoch,
+                        end,
+                        credit,
+                        offer,
+                    };
+                    self.send(leader, FollowerMessage::Follow(follow));
+                }
+                Outbound::Unfollow { leader, slot } => {
+                    self.slots.remove(&slot);
+                    self.send(leader, FollowerMessage::Unfollow { slot });
+                }
+                Outbound::Compacted { leader, slot, end } => {
+                    self.send(leader, FollowerMessage::Compacted { slot, end });
+                }
+                Outbound::FetchFrames { source, offsets } => {
+                    self.outgoing.push(Outgoing::FetchFrames { partition: id, source, offsets });
+                }
+                Outbound::Refill(request) => self.outgoing.push(Outgoing::Refill(request)),
+                Outbound::Propose(proposal) => {
+                    self.outgoing.push(Outgoing::Propose { partition: id, proposal });
+                }
+                Outbound::ReportSuspect { found_in } => self.report_suspect(id, found_in),
+                Outbound::ReportDrop { leader_epoch } => {
+                    self.outgoing.push(Outgoing::ReportDrop { partition: id, leader_epoch });
+                }
+                Outbound::ReportSuspectLeader { leader, leader_epoch } => {
+                    self.outgoing.push(Outgoing::ReportSuspectLeader { partition: id, leader, leader_epoch });
+                }
+            }
+        }
+        if let (Some(leader), Some(progress)) = (partition.followed_leader(), partition.take_progress())
+            && let Some(followed) = self.leaders.get(&leader)
+        {
+            followed.uplink.queue_progress(progress);
+        }
+    }
+
     pub(super) fn flush_progress(&self) {
         self.leaders.values().for_each(|followed| followed.uplink.flush());
     }
@@ -121,7 +171,7 @@ impl Shard {
         match event {
             Event::Follow { link, follow } => {
                 let id = follow.partition;
-                match self.open_partition(id) {
+                match self.slots.open_mut(id) {
                     Some(partition) => partition.on_follow(now, &link, &follow),
                     // The log may still be opening.
                     None => link.refuse(&follow, ErrorCode::Unavailable),
@@ -129,23 +179,22 @@ impl Shard {
                 self.mark_dirty(id);
             }
             Event::Unfollow { link, partition, slot } => {
-                if let Some(open) = self.open_partition(partition) {
+                if let Some(open) = self.slots.open_mut(partition) {
                     open.on_unfollow(&link, slot);
                 }
             }
             Event::Progress { link, entries } => {
                 for progress in entries {
                     let id = progress.partition;
-                    if self
-                        .open_partition(id)
-                        .is_some_and(|partition| partition.on_progress(now, &link, progress))
+                    if let Some(partition) = self.slots.open_mut(id)
+                        && partition.on_progress(now, &link, progress)
                     {
-                        self.mark_dirty(id);
+                        touch(&mut self.touched, id, partition);
                     }
                 }
             }
             Event::Compacted { link, partition: id, slot, end } => {
-                if let Some(partition) = self.open_partition(id) {
+                if let Some(partition) = self.slots.open_mut(id) {
                     partition.on_follower_compacted(&link, slot, end);
                     self.mark_dirty(id);
                 }
@@ -156,25 +205,25 @@ impl Shard {
                 self.on_leader_message(now, leader, message, frames)
             }
             Event::ProposalAnswered { partition: id, leader_epoch, number, outcome } => {
-                if let Some(partition) = self.open_partition(id) {
+                if let Some(partition) = self.slots.open_mut(id) {
                     partition.on_isr_change_result(now, leader_epoch, number, outcome);
                     self.mark_dirty(id);
                 }
             }
             Event::DropReported { partition: id, leader_epoch } => {
-                if let Some(partition) = self.open_partition(id) {
+                if let Some(partition) = self.slots.open_mut(id) {
                     partition.on_drop_reported(now, leader_epoch);
                     self.mark_dirty(id);
                 }
             }
             Event::RepairResponse { partition: id, source, from, response } => {
-                if let Some(partition) = self.open_partition(id) {
+                if let Some(partition) = self.slots.open_mut(id) {
                     partition.on_repair_response((source, from), response);
                     self.mark_dirty(id);
                 }
             }
             Event::Refilled(request, data) => {
-                if let Some(partition) = self.open_partition(request.partition) {
+                if let Some(partition) = self.slots.open_mut(request.partition) {
                     partition.on_refilled(now, &request, data);
                     self.mark_dirty(request.partition);
                 }
@@ -188,7 +237,7 @@ impl Shard {
         followed.is_up = is_up;
         followed.uplink.clear();
         for id in followed.partitions.clone() {
-            if let Some(partition) = self.open_partition(id) {
+            if let Some(partition) = self.slots.open_mut(id) {
                 partition.on_link_change(now, is_up);
                 self.mark_dirty(id);
             }
@@ -203,15 +252,15 @@ impl Shard {
         frames: FetchedFrames,
     ) {
         let Some(id) = self.replication.slots.get(&message.slot()).copied() else { return };
-        let Some(partition) = self.open_partition(id) else { return };
+        let Some(partition) = self.slots.open_mut(id) else { return };
         if partition.followed_leader() == Some(leader) && partition.on_leader_message(now, message, frames) {
-            self.mark_dirty(id);
+            touch(&mut self.touched, id, partition);
         }
     }
 
     /// Updates which leader a partition follows, if its role changed.
     pub(super) fn update_leader_link(&mut self, now: Now, id: TopicPartition) {
-        let Some(partition) = self.open_partition(id) else { return };
+        let Some(partition) = self.slots.open_mut(id) else { return };
         if !partition.take_role_change() {
             return;
         }
@@ -222,7 +271,7 @@ impl Shard {
         }
         let Some(leader) = leader else { return };
         if self.replication.add_partition(leader, id)
-            && let Some(partition) = self.open_partition(id)
+            && let Some(partition) = self.slots.open_mut(id)
         {
             partition.on_link_change(now, true);
         }
@@ -237,64 +286,8 @@ impl Shard {
     }
 
     pub(super) fn send_outbound(&mut self, id: TopicPartition) {
-        let Some(Slot::Open { partition, .. }) = self.slots.get_mut(&id) else { return };
-        let replication = &mut self.replication;
-        for outbound in partition.take_outbound() {
-            match outbound {
-                Outbound::Follow { leader, leader_epoch, broker_epoch, last_epoch, end, offer } => {
-                    let slot = replication.allocate_slot(id);
-                    let window = CreditWindow::new(Arc::clone(&replication.credit_pool));
-                    let credit = partition.on_follow_request(slot, window);
-                    let follow = Follow {
-                        slot,
-                        partition: id,
-                        leader_epoch,
-                        broker_epoch,
-                        last_epoch,
-                        end,
-                        credit,
-                        offer,
-                    };
-                    replication.send(leader, FollowerMessage::Follow(follow));
-                }
-                Outbound::Unfollow { leader, slot } => {
-                    replication.slots.remove(&slot);
-                    replication.send(leader, FollowerMessage::Unfollow { slot });
-                }
-                Outbound::Compacted { leader, slot, end } => {
-                    replication.send(leader, FollowerMessage::Compacted { slot, end });
-                }
-                Outbound::FetchFrames { source, offsets } => {
-                    replication.outgoing.push(Outgoing::FetchFrames { partition: id, source, offsets });
-                }
-                Outbound::Refill(request) => replication.outgoing.push(Outgoing::Refill(request)),
-                Outbound::Propose(proposal) => {
-                    replication.outgoing.push(Outgoing::Propose { partition: id, proposal });
-                }
-                Outbound::ReportSuspect { found_in } => replication.report_suspect(id, found_in),
-                Outbound::ReportDrop { leader_epoch } => {
-                    replication.outgoing.push(Outgoing::ReportDrop { partition: id, leader_epoch });
-                }
-                Outbound::ReportSuspectLeader { leader, leader_epoch } => {
-                    replication.outgoing.push(Outgoing::ReportSuspectLeader {
-                        partition: id,
-                        leader,
-                        leader_epoch,
-                    });
-                }
-            }
-        }
-        if let (Some(leader), Some(progress)) = (partition.followed_leader(), partition.take_progress())
-            && let Some(followed) = replication.leaders.get(&leader)
-        {
-            followed.uplink.queue_progress(progress);
-        }
-    }
-
-    fn open_partition(&mut self, id: TopicPartition) -> Option<&mut Partition> {
-        match self.slots.get_mut(&id) {
-            Some(Slot::Open { partition, end: None }) => Some(partition),
-            _ => None,
+        if let Some(Slot::Open { partition, .. }) = self.slots.get_mut(&id) {
+            self.replication.send_outbound(id, partition);
         }
     }
 }

@@ -49,6 +49,14 @@ impl Slots {
         self.by_id.get_mut(id)
     }
 
+    /// Returns a partition that is open and not closing.
+    pub(crate) fn open_mut(&mut self, id: TopicPartition) -> Option<&mut Partition> {
+        match self.by_id.get_mut(&id) {
+            Some(Slot::Open { partition, end: None }) => Some(partition),
+            _ => None,
+        }
+    }
+
     pub(crate) fn insert(&mut self, id: TopicPartition, slot: Slot) -> Option<Slot> {
         self.ids.insert(id);
         self.by_id.insert(id, slot)
