@@ -20,6 +20,7 @@ impl CheckedFrame {
     ///
     /// # Errors
     /// If the frame is cut short, damaged, or another partition's.
+    #[inline]
     pub fn split_from(seed: FrameSeed, bytes: &mut Bytes) -> Result<CheckedFrame, FrameError> {
         let header = FrameHeader::check(seed, bytes)?;
         Ok(CheckedFrame { seed, header, bytes: bytes.split_to(header.frame_len()), lowest_timestamp: None })

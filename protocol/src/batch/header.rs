@@ -149,7 +149,8 @@ impl BatchHeader {
     /// # Errors
     /// Any field that contradicts the format, a limit or another field. The CRC is not checked here, nor that the
     /// whole batch is there.
-    #[inline]
+    // Most callers read a few fields. Inlining spares them the others, and the compiler ignores a plain hint here.
+    #[inline(always)]
     pub fn parse(bytes: &[u8]) -> Result<BatchHeader, BatchError> {
         let Some(header) = bytes.first_chunk::<HEADER_LEN>() else {
             return Err(BatchError::Short { have: bytes.len(), need: HEADER_LEN });
@@ -206,7 +207,8 @@ impl BatchHeader {
     ///
     /// # Errors
     /// As [`BatchHeader::parse`], and if `bytes` is not one whole undamaged batch.
-    #[inline]
+    // Inlined for the same reason as `parse`.
+    #[inline(always)]
     pub fn check_stored(bytes: &[u8]) -> Result<BatchHeader, BatchError> {
         let header = BatchHeader::parse(bytes)?;
         if bytes.len() < header.len {

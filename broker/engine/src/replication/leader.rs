@@ -446,9 +446,8 @@ impl Leader {
 
     /// Returns when the first follower in the ISR will count as lagging without further progress.
     fn first_lag_deadline(&self) -> Option<Time> {
-        let deadlines =
-            self.in_sync.iter().filter_map(|id| self.peers.get(*id)?.lag_deadline(self.replica_lag));
-        deadlines.min()
+        let in_sync = self.peers.iter().filter(|(id, _)| self.in_sync.contains(id));
+        in_sync.filter_map(|(_, peer)| peer.lag_deadline(self.replica_lag)).min()
     }
 
     fn is_lagging(&self, now: Time, id: BrokerId) -> bool {

@@ -127,7 +127,8 @@ impl LeaderRole {
         let at = self.append_context(core, now);
         match core.log.append_in_place(&mut self.queued.make_contiguous()[..count], at) {
             Ok(frames) => {
-                for (frame, queued) in frames.iter().zip(self.queued.drain(..count)) {
+                for frame in &frames {
+                    let queued = self.queued.pop_front().expect("each frame has its batch");
                     on_batch_appended(core, &mut self.waiters, frame, &queued.batch, queued.pending);
                 }
                 count_appended(core, &frames);

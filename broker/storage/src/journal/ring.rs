@@ -107,8 +107,7 @@ impl RingName {
     /// Returns the start of the CRC of a header or an entry at this position. A leftover of an earlier lap fails that CRC.
     pub(super) fn seed(self, position: u64) -> crc32fast::Hasher {
         let mut hasher = crc32fast::Hasher::new();
-        hasher.update(&self.id.to_le_bytes());
-        hasher.update(&position.to_le_bytes());
+        hasher.update([self.id.to_le_bytes(), position.to_le_bytes()].as_flattened());
         hasher
     }
 }

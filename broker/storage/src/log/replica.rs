@@ -73,9 +73,9 @@ impl Log {
             self.write_frames(&*file, bytes as usize, frames)?;
         }
         if is_transactional {
-            self.track_transactions(&headers, batches.clone());
+            self.track_transactions(&headers, batches);
         }
-        self.publish_appended(&headers, batches.zip(frames.iter().map(CheckedFrame::lowest_timestamp)));
+        self.publish_appended(&headers, frames.iter().map(|frame| (frame.batch(), frame.lowest_timestamp())));
         self.is_chain_known = true;
         Ok(headers)
     }
