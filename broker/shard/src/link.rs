@@ -134,7 +134,9 @@ impl Downlink {
         }
     }
 
-    /// Wakes the stream's task if partitions have changed. Each partition calls this, and a second wake-up would cost the task an empty pass.
+    /// Wakes the stream's task if partitions have changed.
+    ///
+    /// Each partition calls this, and a second wake-up would cost the task an empty pass.
     pub(crate) fn flush(&self) {
         if std::mem::take(&mut self.lock().needs_wake) {
             self.wake.notify_one();
