@@ -40,4 +40,4 @@ pub use poll_on_wake::PollOnWake;
 pub use ring_provider::provider;
 pub use socket::{enlarge_buffer, socket};
 pub use stream::{RecvStream, SendStream};
-pub use transport::{fit_send_window, keep_alive_interval, replication_ack_frequency, transport};
+pub use transport::{fit_send_window, keep_alive_interval, transport};

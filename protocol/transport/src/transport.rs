@@ -10,10 +10,6 @@ use quire_protocol::{limits, window};
 /// small congestion window waits for the peer's timer; too low, and single records cost an extra packet each.
 const ACK_ELICITING_THRESHOLD: u32 = 4;
 
-/// The threshold between a leader and its follower, if their datagrams are no larger than jumbo frames. A round of small records takes
-/// several packets, and the follower's progress report can then acknowledge them all.
-const REPLICATION_ACK_ELICITING_THRESHOLD: u32 = 7;
-
 /// The longest wait for an acknowledgement. A longer one gains no throughput, and a lost packet is noticed later.
 const ACK_DELAY_MAX: Duration = Duration::from_millis(5);
 
@@ -24,6 +20,11 @@ const LOOPBACK_MTU_STEP_MIN: u16 = 4_000;
 
 /// The settings of a connection to this address, on which the other side may open no streams.
 pub fn transport(peer: IpAddr) -> TransportConfig {
+    let mut acknowledgements = AckFrequencyConfig::default();
+    acknowledgements
+        .ack_eliciting_threshold(VarInt::from_u32(ACK_ELICITING_THRESHOLD))
+        .max_ack_delay(Some(ACK_DELAY_MAX));
+
     let mut transport = TransportConfig::default();
     transport
         .max_concurrent_bidi_streams(VarInt::from_u32(0))
@@ -34,33 +35,11 @@ pub fn transport(peer: IpAddr) -> TransportConfig {
         .initial_rtt(limits::RTT_INITIAL)
         .mtu_discovery_config(Some(mtu_discovery_config(peer)))
         .congestion_controller_factory(crate::congestion::controller_factory())
-        .ack_frequency_config(Some(ack_frequency(ACK_ELICITING_THRESHOLD)))
+        .ack_frequency_config(Some(acknowledgements))
         .datagram_receive_buffer_size(None)
         .max_idle_timeout(Some(IdleTimeout::try_from(limits::IDLE_TIME_MAX).expect("a few seconds fit")))
         .keep_alive_interval(Some(limits::KEEP_ALIVE_INTERVAL));
     transport
-}
-
-/// The acknowledgements to request on a connection that replicates to or from this address.
-pub fn replication_ack_frequency(peer: IpAddr) -> AckFrequencyConfig {
-    let peer = peer.to_canonical();
-    let payload_bytes =
-        if peer.is_loopback() { route_payload_bytes(peer) } else { Some(JUMBO_PAYLOAD_BYTES) };
-    ack_frequency(replication_ack_threshold(payload_bytes))
-}
-
-/// Takes the path's largest UDP payload, if it is known. More of loopback's large datagrams would not fit a default socket buffer.
-fn replication_ack_threshold(payload_bytes: Option<u16>) -> u32 {
-    match payload_bytes {
-        Some(..=JUMBO_PAYLOAD_BYTES) => REPLICATION_ACK_ELICITING_THRESHOLD,
-        _ => ACK_ELICITING_THRESHOLD,
-    }
-}
-
-fn ack_frequency(threshold: u32) -> AckFrequencyConfig {
-    let mut config = AckFrequencyConfig::default();
-    config.ack_eliciting_threshold(VarInt::from_u32(threshold)).max_ack_delay(Some(ACK_DELAY_MAX));
-    config
 }
 
 /// Returns how often a client with this idle timeout pings, which leaves time to resend a lost ping.
@@ -108,15 +87,4 @@ fn route_payload_bytes(_: IpAddr) -> Option<u16> {
 /// for signatures and certificates.
 pub fn fit_send_window(connection: &Connection) {
     connection.set_send_window(window::send_window_bytes(connection.min_rtt()));
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn replication_asks_for_fewer_acknowledgements_only_of_small_datagrams() {
-        let payloads = [Some(1472), Some(JUMBO_PAYLOAD_BYTES), Some(limits::UDP_PAYLOAD_BYTES_MAX), None];
-        assert_eq!(payloads.map(replication_ack_threshold), [7, 7, 4, 4]);
-    }
 }

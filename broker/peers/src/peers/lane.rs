@@ -57,9 +57,6 @@ impl Lane {
             .max_idle_timeout(Some(IdleTimeout::try_from(idle_time).expect("a few seconds fit")))
             // Three pings may be lost before the connection times out.
             .keep_alive_interval(Some(idle_time / 4));
-        if self == Lane::Data {
-            transport.ack_frequency_config(Some(quire_transport::replication_ack_frequency(peer.ip())));
-        }
         transport
     }
 
