@@ -171,20 +171,15 @@ impl RunningCluster {
         Ok(RunningCluster { endpoint, brokers, brokers_down: down as u32, replicas: topic.replicas })
     }
 
-    /// Warns before the load if a broker is down, because the benchmark then fails.
+    /// Warns if a broker is down.
     pub fn warn_of_down_brokers(&self) {
-        if self.brokers_down == 0 {
-            return;
+        if self.brokers_down > 0 {
+            let down = output::counted(self.brokers_down.into(), "broker");
+            output::note(&format!(
+                "warning: the cluster has {down} down, of {}",
+                self.brokers + self.brokers_down
+            ));
         }
-        let removal = match &self.endpoint {
-            Endpoint::Kafka(cluster) if !cluster.is_quire => "unregister it with kafka-cluster.sh",
-            _ => "remove it from the cluster",
-        };
-        output::note(&format!(
-            "warning: the cluster has {} down, of {}, so the benchmark will fail; start each such broker, or {removal}",
-            output::counted(self.brokers_down.into(), "broker"),
-            self.brokers + self.brokers_down
-        ));
     }
 }
 
@@ -194,8 +189,9 @@ impl From<KafkaCluster> for RunningCluster {
         RunningCluster {
             brokers,
             brokers_down: cluster.brokers_down,
+            // A broker that is down counts too, because fewer replicas would make a degraded cluster look faster.
+            replicas: (brokers + cluster.brokers_down).min(KAFKA_REPLICAS_DEFAULT),
             endpoint: Endpoint::Kafka(Arc::new(cluster)),
-            replicas: brokers.min(KAFKA_REPLICAS_DEFAULT),
         }
     }
 }

@@ -99,8 +99,8 @@ Examples:
   quire bench produce --matrix --sync always,interval --record-size 100,64KiB
 
 It starts a broker of its own, or with --replicas as many, keeps their data in a temporary folder, and removes it all
-at the end; --cluster and --kafka load brokers that run. It exits with 1 if a record fails, if a broker is down or
-a replica is out of sync, or if any repetition misses the rate or the p99.";
+at the end; --cluster and --kafka load brokers that run. It exits with 1 if a record fails, if a replica is out of sync,
+or if any repetition misses the rate or the p99.";
 
 /// Measure throughput and latency.
 #[derive(Debug, Subcommand)]

@@ -91,8 +91,7 @@ impl SearchState {
 
     /// Adds the repetitions of a load. A flat-out load has no step.
     fn record(&mut self, settings: &Settings, runs: Vec<Run>, step: Option<Step>) {
-        self.is_broken =
-            settings.brokers_down > 0 || runs.iter().any(|run| run.is_degraded(settings) || run.is_unclean());
+        self.is_broken = runs.iter().any(|run| run.is_degraded(settings) || run.is_unclean());
         let is_shown = match step {
             Some(_) if settings.rate.is_some() => self.steps.is_empty(),
             Some(step) => step.meets_limit || !self.steps.iter().any(|step| step.meets_limit),
@@ -267,13 +266,6 @@ mod tests {
         let (loads, search) = search(12_000.0, 16_700.0, Some(5000.0), 1);
         assert_eq!(search.is_carried, Some(false));
         assert!(loads[1..].iter().all(|load| load.is_some_and(|rate| rate < 5000.0)), "{loads:?}");
-    }
-
-    #[test]
-    fn a_cluster_with_a_broker_down_gets_only_one_load() {
-        let settings = Settings { brokers_down: 1, ..sample::settings() };
-        let (loads, search) = drive(&settings, |load| vec![run_at(load.unwrap_or(1000.0), true)]);
-        assert_eq!((loads.len(), search.highest_rate), (1, None), "{loads:?}");
     }
 
     #[test]

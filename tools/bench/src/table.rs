@@ -217,7 +217,6 @@ fn combination_row(report: &Report) -> Vec<String> {
         (summary.failed > 0).then(|| format!("! {} failed", counted(summary.failed, "record"))),
         (summary.is_clean == Some(false)).then(|| "! NOT CLEAN".to_owned()),
         report.runs.iter().any(|run| run.is_stalled).then(|| "! stalled".to_owned()),
-        (report.settings.brokers_down > 0).then(|| "! a broker is down".to_owned()),
         report
             .runs
             .iter()

@@ -62,6 +62,7 @@ fn shape_parts(settings: &Settings) -> Vec<String> {
             format!("{} over Kafka's protocol", counted(brokers.into(), "Quire broker"))
         }
     }));
+    parts.extend((settings.brokers_down > 0).then(|| format!("{} more down", settings.brokers_down)));
     parts.extend(is_produced.then(|| counted(u64::from(settings.producers), "producer")));
     parts.extend((settings.consumers > 0).then(|| counted(u64::from(settings.consumers), "consumer")));
     parts.extend(

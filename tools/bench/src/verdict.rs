@@ -33,7 +33,6 @@ pub fn miss(run: &Run, settings: &Settings, rate: f64, limit_us: f64) -> Option<
     let p99_us = limited_latency(run).map(|latency| latency.p99_us);
     Some(match p99_us {
         _ if run.failed > 0 => format!("had {}", counted(run.failed, "failed record")),
-        _ if settings.brokers_down > 0 => "ran while a broker was down".to_owned(),
         _ if run.is_degraded(settings) => "had a replica out of sync".to_owned(),
         _ if run.is_unclean() => "did not pass the verification".to_owned(),
         _ if is_too_short(run) => "was too short".to_owned(),
@@ -166,13 +165,6 @@ fn why_undecided(report: &Report) -> Option<Undecided> {
 }
 
 fn describe_degradation(report: &Report) -> Option<String> {
-    // The benchmark's topics can lie on the other brokers alone, with all their replicas in sync.
-    let down = report.settings.brokers_down;
-    if down > 0 {
-        let all = report.settings.brokers.unwrap_or(0).saturating_add(down);
-        return Some(format!("the cluster had {} down, of {all}", counted(down.into(), "broker")));
-    }
-
     let degraded = report.runs.iter().filter(|run| run.is_degraded(&report.settings));
     let in_sync = degraded.filter_map(|run| run.in_sync_replicas_min).min()?;
     Some(format!("a partition had only {in_sync} of its {} replicas in sync", report.settings.replicas))
@@ -329,14 +321,11 @@ mod tests {
     }
 
     #[test]
-    fn a_broker_that_is_down_is_a_fault_and_decides_nothing() {
+    fn the_verdict_names_the_brokers_that_were_down() {
         let mut report = carried();
-        report.settings = Settings { brokers: Some(2), brokers_down: 1, replicas: 2, ..report.settings };
-        report.runs[0].in_sync_replicas_min = Some(2);
-        let fault = "the cluster had 1 broker down, of 3";
-        assert_eq!(faults(&report), [fault]);
-        assert_eq!(describe_search(&report), [format!("not decided: {fault}")]);
-        assert!(miss(&report.runs[0], &report.settings, 1000.0, 20e3).is_some());
+        report.settings = Settings { brokers: Some(4), brokers_down: 1, ..report.settings };
+        let verdict = describe_search(&report).join("\n");
+        assert!(verdict.contains("the load: 4 brokers, 1 more down, "), "{verdict}");
     }
 
     #[test]

@@ -26,7 +26,12 @@ impl EventSender {
     /// Adds the events in order. Returns whether the queue was open and empty.
     pub(crate) fn send(&self, events: impl IntoIterator<Item = Event>) -> bool {
         let mut guard = lock(&self.0);
-        let Some(queued) = guard.as_mut() else { return false };
+        let Some(queued) = guard.as_mut() else {
+            drop(guard);
+            // The caller may continue the same iterator for another shard.
+            events.into_iter().for_each(drop);
+            return false;
+        };
         let was_empty = queued.is_empty();
         queued.extend(events);
         was_empty
@@ -91,5 +96,9 @@ mod tests {
         drop(receiver);
         assert_eq!(queued.try_recv(), Err(TryRecvError::Closed));
         assert_eq!(ping().try_recv(), Err(TryRecvError::Closed));
+
+        let mut events = [Event::BrokerRemoved(BrokerId(1))].into_iter();
+        sender.send(&mut events);
+        assert_eq!(events.len(), 0, "a closed queue takes its events too");
     }
 }

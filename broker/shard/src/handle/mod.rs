@@ -256,7 +256,7 @@ impl PartitionHandle {
         })
     }
 
-    /// Queues a batch at the shard, waiting for room. The result arrives through [`ProduceRequest::reply`].
+    /// Queues a batch at the shard in this call, or returns a future that waits for room. The result arrives through [`ProduceRequest::reply`].
     ///
     /// # Errors
     /// If the shard has stopped because the broker is shutting down.

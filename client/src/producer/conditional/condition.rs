@@ -50,8 +50,8 @@ impl Condition {
         self
     }
 
-    /// Also requires that the topic has this many partitions, for a caller that has chosen the partition by that count. If the topic has
-    /// grown, the append fails with [`ErrorCode::InvalidPartitionCount`](crate::ErrorCode::InvalidPartitionCount).
+    /// Also requires that the topic has not grown beyond `count`, which the caller has read and has chosen the partition by. Otherwise
+    /// the append fails with [`ErrorCode::InvalidPartitionCount`](crate::ErrorCode::InvalidPartitionCount).
     #[must_use]
     pub fn with_partition_count(mut self, count: u32) -> Condition {
         self.partition_count = Some(count);

@@ -4,7 +4,8 @@ use quire_client::{Client, IsolationLevel, PartitionIndex, TimeRange, Timestamp}
 
 use crate::{output, time};
 
-/// Returns the warning for a start at `from` in these partitions. The caller's own requests report a failure, so it gives `None` here.
+/// Returns the warning for a start at `from` in these partitions.
+/// Returns `None` if the lookup fails, because the caller's own requests report that failure.
 pub async fn find_warning(
     client: &Client,
     topic: &str,

@@ -16,8 +16,8 @@
 //! goes without the condition. The run then reads the records before that batch. If it finds copies of the same originals there, it
 //! reports them and stops, because both runs would go on repeating each other.
 //!
-//! No exact fence replaces that step. A condition on a key or an id needs a key index. A transactional id or a group needs a permission
-//! beyond the two topics, and a group fences no append. A partition may forget a producer id, and with it the epoch that fences.
+//! The append without a condition remains, because each exact alternative needs a key index in the destination, or a permission beyond
+//! the two topics.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::Arc;
@@ -65,7 +65,7 @@ pub(super) struct ConditionalWriter {
 struct QueuedCopy<D> {
     record: Record,
     origin: Origin,
-    /// Each compression has its own.
+    /// Each compression has its own destination.
     destination: Arc<D>,
     memory: OwnedSemaphorePermit,
     outcome: oneshot::Sender<Outcome>,

@@ -217,7 +217,7 @@ impl Copy {
         Ok(Copy { hash, ..self })
     }
 
-    /// Waits until the copies are committed that other runs have placed among fewer partitions. The leaders accept no further ones.
+    /// Waits until every copy that was sent under an earlier partition count is committed. The leaders accept no further ones.
     /// Call it before the search for [`Copy::continue_search`], which would otherwise miss such a copy.
     ///
     /// # Errors

@@ -155,7 +155,7 @@ impl ClassicMember {
         self.protocols.iter().find(|known| &*known.name == protocol).map(|known| &known.metadata)
     }
 
-    /// Returns the member's metadata for the group's protocol, or for its favourite protocol until the group has selected one of its own.
+    /// Returns the member's metadata for the group's protocol. If the member lacks that protocol, its favourite one counts.
     fn current_metadata(&self, protocol: &ClassicProtocol) -> Option<&Bytes> {
         self.metadata(&protocol.protocol).or_else(|| self.protocols.first().map(|first| &first.metadata))
     }
