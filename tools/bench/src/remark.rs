@@ -10,6 +10,8 @@ use super::{quantity, verdict};
 const STEADINESS_SECONDS_MIN: usize = 4;
 /// Throughput is unsteady if one half of a run reaches less than this fraction of the other.
 const HALF_SHARE_MIN: f64 = 0.75;
+/// A rate that was kept needs an explanation if the report shows less than this fraction of it.
+const SHOWN_RATE_SHARE_MIN: f64 = 0.9;
 /// The largest MTU that is common between machines: that of jumbo frames.
 const NETWORK_MTU_MAX: u32 = 9216;
 
@@ -23,6 +25,7 @@ pub fn warnings_for(reports: &[Report]) -> Vec<String> {
         loopback_warning(reports),
         acks_none_warning(reports),
         missed_rate_warning(reports),
+        late_end_warning(reports),
         client_warning(reports),
         unsteady_rate_warning(reports),
         queueing_warning(reports),
@@ -62,6 +65,22 @@ fn kafka_sync_warning(reports: &[Report]) -> Option<String> {
 fn quota_warning(reports: &[Report]) -> Option<String> {
     let quota = reports.iter().flat_map(|report| &report.runs).find_map(|run| run.throttled_by.as_deref())?;
     Some(format!("{quota}, so the figures show the quota and not the cluster"))
+}
+
+fn late_end_warning(reports: &[Report]) -> Option<String> {
+    let explain = |report: &Report| {
+        let rate = report.settings.rate.filter(|_| !missed_target_rate(report))?;
+        let produced = report.runs.iter().filter_map(|run| run.produced);
+        let shown = produced.map(|produced| produced.records_per_second).reduce(f64::min)?;
+        (shown < rate * SHOWN_RATE_SHARE_MIN).then(|| {
+            format!(
+                "a repetition kept its schedule, but shows only {} because its time includes a long wait for the last records: \
+                 a longer --duration shows how often the cluster stalls",
+                verdict::per_second(shown)
+            )
+        })
+    };
+    reports.iter().find_map(explain)
 }
 
 fn space_warning(reports: &[Report]) -> Option<String> {
@@ -208,6 +227,23 @@ mod tests {
     use super::*;
     use crate::report::{Network, Second};
     use crate::sample;
+
+    #[test]
+    fn a_kept_rate_that_shows_far_lower_is_explained() {
+        let mut report = sample::report("T", &[100.0]);
+        report.settings.rate = Some(100.0);
+        assert_eq!(late_end_warning(std::slice::from_ref(&report)), None);
+
+        let run = &mut report.runs[0];
+        run.seconds += 2.0;
+        run.latencies[0].max_us = 2.6e6;
+        run.produced.as_mut().expect("the sample produces").records_per_second = 60.0;
+        let warning = late_end_warning(&[report]).expect("the rate is explained");
+        assert!(
+            warning.starts_with("a repetition kept its schedule, but shows only 60 records/s"),
+            "{warning}"
+        );
+    }
 
     #[test]
     fn records_in_flight_are_throughput_times_latency() {
