@@ -220,6 +220,16 @@ impl From<ProfileError> for Failure {
 
 impl From<Error> for Failure {
     fn from(error: Error) -> Failure {
+        // A broker of an earlier release has no code of its own for an unknown request.
+        if let Error::Broker { code: ErrorCode::InvalidRequest, message, .. } = &error
+            && message.contains("asks for nothing this broker knows")
+        {
+            return Failure::failed(
+                "the brokers are too old for this command (INVALID_REQUEST, not retriable)",
+            )
+            .hint(concat!("upgrade all brokers to release ", env!("CARGO_PKG_VERSION")));
+        }
+
         let hints = advice_to_hints(&error.advice());
         Failure::Error { exit: exit_code_for(&error), what: error.to_string(), hints }
     }
@@ -268,7 +278,11 @@ fn exit_code_for(error: &Error) -> Exit {
 /// Converts advice to hints, dropping advice that only refers back to the message.
 fn advice_to_hints(advice: &str) -> Vec<String> {
     let hint = format_hint(advice);
-    if hint.is_empty() || hint.contains("the message names") { Vec::new() } else { vec![hint] }
+    if hint.is_empty() || hint.contains("the message names") || hint == "correct the request" {
+        Vec::new()
+    } else {
+        vec![hint]
+    }
 }
 
 /// Formats a sentence as a hint: no initial capital, no full stop.
@@ -393,6 +407,26 @@ mod tests {
         assert!(failure.to_string().contains("(RECORD_TOO_LARGE, not retriable)\n  send smaller records"));
         let broker = SendError::Broker(broker_error(ErrorCode::DiskFull, None));
         assert_eq!(Failure::from(broker).to_string().matches("DISK_FULL").count(), 1);
+    }
+
+    #[test]
+    fn an_unknown_request_asks_for_an_upgrade() {
+        let message = |text: &str| {
+            Failure::from(Error::Broker {
+                code: ErrorCode::InvalidRequest,
+                message: text.into(),
+                suggestion: None,
+            })
+            .to_string()
+        };
+        assert!(message("the request asks for nothing this broker knows").contains("upgrade all brokers"));
+        assert!(!message("the name is empty").contains("upgrade"));
+    }
+
+    #[test]
+    fn a_refusal_by_the_client_has_no_empty_advice() {
+        let error = SendError::from(Error::InvalidRequest("the topic has grown".into()));
+        assert_eq!(Failure::from(error).to_string(), "error: the topic has grown");
     }
 
     #[test]

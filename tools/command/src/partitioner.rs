@@ -61,17 +61,41 @@ pub fn summarize(found: &TopicPartitioner) -> Option<String> {
     }
 }
 
-/// Returns the failure of a write to a topic whose keys do not decide the hash. The caller adds how to choose one for this write.
-pub fn unknown_failure(topic: &str, found: &TopicPartitioner) -> Failure {
-    let fitting = found.fitting_hashes();
-    let why = match (found.is_checked(), fitting.is_empty()) {
+/// Returns the failure of a write to a topic whose keys do not decide the hash. `for_this_write` says how to go on without a setting.
+pub fn unknown_failure(topic: &str, found: &TopicPartitioner, for_this_write: &str) -> Failure {
+    explain_unknown(topic, found.is_checked(), &found.fitting_hashes(), for_this_write)
+}
+
+fn explain_unknown(topic: &str, is_checked: bool, fitting: &[KeyHash], for_this_write: &str) -> Failure {
+    let why = match (is_checked, fitting.is_empty()) {
         (false, _) => "are not checked yet".to_owned(),
         (true, true) => "follow none of the known partitioners".to_owned(),
         (true, false) => {
             format!("fit {}", Vec::from_iter(fitting.iter().map(|hash| hash.name())).join(" and "))
         }
     };
+    let failure = Failure::usage(format!("the keys of \"{topic}\" {why}, so a key's partition is unknown"))
+        .hint(for_this_write);
+
+    let hashes = "murmur2 for Java, crc32 for librdkafka, fnv1a for Sarama";
+    // Brokers of 0.2.0 refuse the setting, and only checked keys prove that the cluster has no such broker.
+    if !is_checked {
+        return failure.hint(format!("the usual hashes are {hashes}"));
+    }
     let set = advice!("topic alter {} --config key.partitioner=HASH", topic);
-    Failure::usage(format!("the keys of \"{topic}\" {why}, so a key's partition is unknown"))
-        .hint(format!("name the hash of its producers once (murmur2 for Java, crc32 for librdkafka, fnv1a for Sarama): {set}"))
+    failure.hint(format!("or name the hash of its producers once ({hashes}): {set}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_setting_is_advised_only_if_the_brokers_have_it() {
+        for is_checked in [false, true] {
+            let message = explain_unknown("t", is_checked, &[], "add --partitioner").to_string();
+            assert!(message.contains("\n  add --partitioner\n"), "{message}");
+            assert_eq!(message.contains("key.partitioner"), is_checked, "{message}");
+        }
+    }
 }

@@ -166,6 +166,19 @@ fn a_new_user_does_not_take_the_name_of_an_outside_certificate() {
 }
 
 #[test]
+fn pruning_removes_a_setting_that_equals_the_default() {
+    let dev = Dev::start();
+    let home = &dev.home;
+    home.stdout(&words("cluster defaults --set retention.ms=3d"));
+    home.stdout(&words("topic create t -c retention.ms=3d"));
+    let prune = || apply(home, "topics = [{ name = 't' }]", "--prune settings", 0).0;
+    assert_eq!(prune(), "~ topic t: retention.ms 3d -> the same by default\n");
+
+    home.stdout(&words("cluster defaults --set retention.ms=5d"));
+    assert_eq!(prune(), "");
+}
+
+#[test]
 fn the_settings_of_groups_are_applied_once_and_pruned() {
     let dev = Dev::with_topic("mails");
     let home = &dev.home;

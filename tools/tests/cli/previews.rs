@@ -130,11 +130,17 @@ fn a_dry_run_counts_the_records_that_the_copy_skips() {
     dev.home.stdout(&words(&format!("{copy} -n 10")));
     let (_, notes) = dev.home.output(&words(&format!("{copy} --dry-run")), 0);
     assert!(notes.contains("skips 10 records"), "{notes}");
+    let unsent = |command: &str| {
+        let preview = dev.home.json(&words(&format!("{command} --dry-run --json"))).remove(0);
+        ["skipped", "left_out"].map(|field| preview[field].as_u64())
+    };
+    assert_eq!(unsent(copy), [Some(10), Some(0)]);
 
     dev.home.stdout(&words("topic create table --config key.index.enable=true --partitions 1"));
     dev.home.run_with_stdin(&words("produce table -k :"), "k1:newer\n");
     let (_, notes) = dev.home.output(&words("replay t --into table --flat-out --dry-run"), 0);
     assert!(notes.contains("leaves out 1 record,"), "{notes}");
+    assert_eq!(unsent("replay t --into table --flat-out"), [Some(0), Some(1)]);
 
     dev.home.stdout(&words("topic trim copy --before end --yes"));
     let refused = dev.home.expect_failure(&words(&format!("{copy} --dry-run")), 1);

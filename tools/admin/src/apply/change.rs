@@ -71,6 +71,9 @@ pub(super) struct FieldChange {
     pub(super) key: String,
     pub(super) from: Option<String>,
     pub(super) to: Option<String>,
+    /// Whether the topic loses its own value, and `to` is the default.
+    #[serde(skip)]
+    is_reset: bool,
 }
 
 #[derive(Serialize)]
@@ -87,7 +90,11 @@ pub(super) struct ChangeJson<'a> {
 impl FieldChange {
     pub(super) fn new<T: ToString>(key: &str, from: Option<T>, to: Option<T>) -> FieldChange {
         let [from, to] = [from, to].map(|value| value.as_ref().map(T::to_string));
-        FieldChange { key: key.to_owned(), from, to }
+        FieldChange { key: key.to_owned(), from, to, is_reset: false }
+    }
+
+    pub(super) fn reset(key: &str, from: Option<&str>, default: Option<&str>) -> FieldChange {
+        FieldChange { is_reset: true, ..FieldChange::new(key, from, default) }
     }
 
     fn describe(&self) -> String {
@@ -97,6 +104,9 @@ impl FieldChange {
             None => format_value(key, value).unwrap_or_else(|| value.to_owned()),
         };
         match (&self.from, &self.to) {
+            (Some(from), Some(to)) if self.is_reset && from == to => {
+                format!("{key} {} -> the same by default", with_unit(from))
+            }
             // Rounding would hide a small difference.
             (Some(from), Some(to)) if with_unit(from) == with_unit(to) => format!("{key} {from} -> {to}"),
             (Some(from), Some(to)) => format!("{key} {} -> {}", with_unit(from), with_unit(to)),

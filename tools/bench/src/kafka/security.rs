@@ -2,6 +2,7 @@
 //!
 //! The benchmark's flags describe the load, so other properties get a warning. No message quotes a value that may be a secret.
 
+use std::ffi::OsStr;
 use std::io;
 use std::iter::Peekable;
 use std::path::Path;
@@ -44,6 +45,9 @@ const FLAGS: [(&str, &[&str]); 5] = [
     ("--batch-bytes", &["batch.size"]),
     ("--kafka", &["bootstrap.servers", "metadata.broker.list"]),
 ];
+/// The properties with which other clients skip a check of the brokers' certificates.
+const VERIFICATION: [&str; 2] =
+    ["enable.ssl.certificate.verification", "ssl.endpoint.identification.algorithm"];
 
 /// How a client encrypts its connections and logs in.
 #[derive(Default)]
@@ -108,6 +112,7 @@ impl Properties {
                 && name.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'.' | b'_'));
             let description = match FLAGS.iter().find(|(_, names)| names.contains(&name)) {
                 Some((flag, _)) => format!("{name} (use {flag})"),
+                None if VERIFICATION.contains(&name) => format!("{name} (certificates are always verified)"),
                 None if is_name => name.to_owned(),
                 None => "others that are not shown".to_owned(),
             };
@@ -119,7 +124,7 @@ impl Properties {
     }
 
     fn tls(&self) -> Result<Arc<ClientConfig>, String> {
-        let authorities = self.authorities()?;
+        let authorities = self.authorities(std::env::var_os("SSL_CERT_DIR").as_deref())?;
         let chain = self.pem(CHAIN_TEXTS, CHAIN_FILES, pem::parse_certificates, tls::read_certificates)?;
         let key = self.pem(KEY_TEXTS, KEY_FILES, pem::parse_key, tls::read_key)?;
 
@@ -131,7 +136,12 @@ impl Properties {
     }
 
     /// Returns `None` for the system's authorities. librdkafka trusts both its text and its location.
-    fn authorities(&self) -> Result<Option<Vec<CertificateDer<'static>>>, String> {
+    ///
+    /// `directories` is the value of `SSL_CERT_DIR`, which adds to the system's authorities if no property names any.
+    fn authorities(
+        &self,
+        directories: Option<&OsStr>,
+    ) -> Result<Option<Vec<CertificateDer<'static>>>, String> {
         let mut authorities = self.pem(
             AUTHORITY_TEXTS,
             &[TRUSTSTORE_LOCATION],
@@ -142,6 +152,13 @@ impl Properties {
             && let Some(located) = self.pem(&[], &[CA_LOCATION], pem::parse_certificates, read_ca_location)?
         {
             authorities.get_or_insert_default().extend(located);
+        }
+
+        if let (None, None, Some(directories)) = (&authorities, self.value(&[CA_LOCATION]), directories) {
+            // OpenSSL ignores an entry that it cannot use.
+            let directories = std::env::split_paths(directories).filter(|path| path.is_dir());
+            let added = directories.flat_map(|path| read_ca_location(&path).unwrap_or_default());
+            return Ok(Some(added.chain(tls::system_roots()).collect()));
         }
         Ok(authorities)
     }
@@ -156,12 +173,15 @@ impl Properties {
     ) -> Result<Option<T>, String> {
         let first = |keys: &[&'static str]| keys.iter().find_map(|key| Some((*key, self.value(&[key])?)));
         match (first(texts), first(files)) {
-            (Some((key, text)), _) => {
-                parse(&restore_line_breaks(text)).map(Some).map_err(|error| format!("{key} {error}"))
-            }
-            (None, Some((key, file))) => read(Path::new(file))
-                .map(Some)
-                .map_err(|error| format!("cannot use {key} {}: {error}", printable(file))),
+            (Some((key, text)), _) => parse(&restore_line_breaks(text)).map(Some).map_err(|error| {
+                format!(
+                    "{key} {}",
+                    explain_trusted_form(text.as_bytes()).unwrap_or_else(|| error.to_string())
+                )
+            }),
+            (None, Some((key, file))) => read(Path::new(file)).map(Some).map_err(|error| {
+                format!("cannot use {key} {}: {}", printable(file), explain_file(Path::new(file), &error))
+            }),
             (None, None) => Ok(None),
         }
     }
@@ -184,6 +204,23 @@ impl Properties {
         };
         Ok(Login { mechanism, user: option("username")?, password: option("password")? })
     }
+}
+
+fn explain_file(path: &Path, error: &io::Error) -> String {
+    // A pipe cannot be read again.
+    if path.is_file()
+        && let Ok(bytes) = whole_file::read(path, limits::PEM_FILE_BYTES_MAX)
+        && let Some(why) = explain_trusted_form(&bytes)
+    {
+        return format!("it {why}");
+    }
+    error.to_string()
+}
+
+/// Recognizes the output of `openssl x509 -trustout`. The benchmark refuses that form, because it could not obey its limits on trust.
+fn explain_trusted_form(pem: &[u8]) -> Option<String> {
+    let why = "holds a TRUSTED CERTIFICATE, which is OpenSSL's own form; convert it with 'openssl x509 -in FILE -out NEW'";
+    String::from_utf8_lossy(pem).contains("BEGIN TRUSTED CERTIFICATE").then(|| why.to_owned())
 }
 
 /// Reads a file, or a directory as OpenSSL does: only the files that are named after a subject's hash, such as `5ad8a5d6.0`.
@@ -318,6 +355,10 @@ mod tests {
         let ignored = |text: &str| Properties::parse(text.as_bytes()).expect(text).describe_ignored();
         assert_eq!(ignored("security.protocol=SSL\nssl.ca.location=ca.pem"), None);
         assert_eq!(
+            ignored("enable.ssl.certificate.verification=false").as_deref(),
+            Some("enable.ssl.certificate.verification (certificates are always verified)")
+        );
+        assert_eq!(
             ignored("acks=1\ncompression.type=lz4\nlinger.ms=5\nssl.key.password=secret\nmy.secret")
                 .as_deref(),
             Some(
@@ -352,7 +393,7 @@ mod tests {
         let pem =
             |base64: &str| format!("-----BEGIN CERTIFICATE-----\n{base64}\n-----END CERTIFICATE-----\n");
         let trusted = |text: &str| {
-            let authorities = Properties::parse(text.as_bytes())?.authorities()?;
+            let authorities = Properties::parse(text.as_bytes())?.authorities(None)?;
             Ok::<_, String>(
                 authorities.map(|all| Vec::from_iter(all.iter().map(|certificate| certificate[0]))),
             )
@@ -371,6 +412,38 @@ mod tests {
         let text = pem("Aw==").replace('\n', "");
         assert_eq!(trusted(&format!("{location}\nssl.ca.pem={text}")), Ok(Some(vec![3, 2])));
         assert_eq!(trusted("ssl.ca.location=probe"), Ok(None));
+    }
+
+    #[test]
+    fn openssls_directories_count_unless_a_property_names_authorities() {
+        let directory = tempfile::tempdir().unwrap();
+        std::fs::write(directory.path().join("5ad8a5d6.0"), pem::encode("CERTIFICATE", &[2])).unwrap();
+        let variable = format!("/no/such/directory:{}", directory.path().display());
+        let is_trusted = |text: &str| {
+            let authorities =
+                Properties::parse(text.as_bytes()).unwrap().authorities(Some(OsStr::new(&variable)));
+            authorities.unwrap().unwrap_or_default().contains(&CertificateDer::from(vec![2]))
+        };
+
+        assert!(is_trusted("security.protocol=SSL"));
+        assert!(!is_trusted("ssl.ca.location=probe"));
+        assert!(!is_trusted(&format!("ssl.ca.pem={}", pem::encode("CERTIFICATE", &[3]).replace('\n', ""))));
+    }
+
+    #[test]
+    fn a_trusted_certificate_is_refused_with_its_conversion() {
+        let trusted = pem::encode("TRUSTED CERTIFICATE", &[1]);
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(file.path(), &trusted).unwrap();
+        for property in
+            [format!("location={}", file.path().display()), format!("pem={}", trusted.replace('\n', ""))]
+        {
+            let error = parse(&format!("security.protocol=SSL\nssl.ca.{property}")).err().expect(&property);
+            assert!(
+                error.contains("TRUSTED CERTIFICATE") && error.contains("openssl x509 -in FILE"),
+                "{error}"
+            );
+        }
     }
 
     #[test]

@@ -187,7 +187,7 @@ impl Copy {
 
         let origin = partitioner::find(client, source).await?;
         let [from, to] = [&origin, &destination].map(|found| found.hash().filter(|_| found.has_keys()));
-        let advice = format!("choose one for this copy with {}", self.partitioner_option());
+        let advice = format!("choose a partitioner for this copy with {}", self.partitioner_option());
         let hash = match (from, to) {
             (Some(from), Some(to)) if from != to => {
                 let what = format!(
@@ -199,7 +199,7 @@ impl Copy {
                 return Err(Failure::usage(what).hint(advice));
             }
             (None, Some(_)) if !origin.is_checked() => {
-                return Err(partitioner::unknown_failure(source, &origin).hint(advice));
+                return Err(partitioner::unknown_failure(source, &origin, &advice));
             }
             (_, Some(hash)) => Some(hash),
             (Some(hash), None) if destination.fitting_hashes().contains(&hash) => Some(hash),
@@ -210,9 +210,9 @@ impl Copy {
                 Some(KeyHash::Murmur2)
             }
             _ if destination.has_keys() => {
-                return Err(partitioner::unknown_failure(&self.topic, &destination).hint(advice));
+                return Err(partitioner::unknown_failure(&self.topic, &destination, &advice));
             }
-            _ => return Err(partitioner::unknown_failure(source, &origin).hint(advice)),
+            _ => return Err(partitioner::unknown_failure(source, &origin, &advice)),
         };
         Ok(Copy { hash, ..self })
     }

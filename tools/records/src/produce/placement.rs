@@ -134,8 +134,11 @@ impl KeyPlacement {
 
     fn unknown_failure(&self, topic: &str) -> Failure {
         let found = self.found.as_ref().expect("only the topic's keys can leave the hash unknown");
-        partitioner::unknown_failure(topic, found)
-            .hint("or name the partition with --partition N, or a hash for this command with --partitioner")
+        partitioner::unknown_failure(
+            topic,
+            found,
+            "name a hash for this command with --partitioner, or the partition with --partition N",
+        )
     }
 }
 

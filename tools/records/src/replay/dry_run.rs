@@ -4,9 +4,28 @@ use quire_client::{Client, Position, Replay, ReplayBuilder, Speed, TimeRange};
 use quire_command::failure::Failure;
 use quire_command::output::{self, counted};
 use quire_command::replay::dry_run::{DryRun, Scope};
+use serde::Serialize;
 
 use super::ReplayArgs;
 use crate::consume::{self, ReadRange};
+
+/// The output of `--dry-run --json`.
+#[derive(Serialize)]
+pub(super) struct DryRunJson<'a> {
+    #[serde(flatten)]
+    pub(super) dry_run: DryRun<'a>,
+    #[serde(flatten)]
+    pub(super) unsent: Option<UnsentRecords>,
+}
+
+/// The records that `--into` reads and does not send.
+#[derive(Default, Serialize)]
+pub(super) struct UnsentRecords {
+    /// The destination has their copies.
+    skipped: u64,
+    /// The destination has newer values of their keys.
+    left_out: u64,
+}
 
 /// Estimates from the ends of the partitions, or reads every record if those do not show the result.
 pub(super) async fn run<'a>(
@@ -49,19 +68,21 @@ pub(super) async fn run<'a>(
 }
 
 /// Searches the destination as the run does, and says how many records the run would not send. `builder` has no pace.
+///
+/// Returns `None` without `--into`.
 pub(super) async fn note_skipped(
     destination: &Client,
     args: &ReplayArgs,
     builder: ReplayBuilder,
-) -> Result<(), Failure> {
-    let Some(into) = &args.into else { return Ok(()) };
+) -> Result<Option<UnsentRecords>, Failure> {
+    let Some(into) = &args.into else { return Ok(None) };
     let mut copied = args.copied_records(destination).await?;
     let mut newer = args.newer_values(destination).await?.filter(|newer| !newer.is_empty());
 
     let explain = |error| consume::consume_failure("replay", &args.topic, error);
     let mut replay = builder.speed(Speed::FlatOut).build().await.map_err(explain)?;
     if newer.is_none() && !args.keep_newer_keys && !copied.may_cover(replay.ranges()) {
-        return Ok(());
+        return Ok(Some(UnsentRecords::default()));
     }
     // The dry run has reported these already.
     while let Some(error) = replay.take_start_error() {
@@ -93,5 +114,5 @@ pub(super) async fn note_skipped(
             "the run leaves out {records}, because \"{into}\" has newer values of their keys"
         ));
     }
-    Ok(())
+    Ok(Some(UnsentRecords { skipped: copies, left_out: outdated }))
 }

@@ -416,9 +416,12 @@ async fn replay(
         let paced = args.paced(builder.clone());
         let (replay, _) = open(&paced, args, producing.as_ref()).await?;
         let dry_run = dry_run::run(client, args, range, &paced, replay).await.map_err(explain)?;
-        dry_run::note_skipped(other, args, builder).await?;
-        let printed =
-            if args.json { output::print_json(&dry_run) } else { output::print(&dry_run.summary()) };
+        let unsent = dry_run::note_skipped(other, args, builder).await?;
+        let printed = if args.json {
+            output::print_json(&dry_run::DryRunJson { dry_run, unsent })
+        } else {
+            output::print(&dry_run.summary())
+        };
         return printed.map(|()| Exit::Done);
     }
     let builder = args.paced(builder);

@@ -129,8 +129,9 @@ impl Planner<'_> {
             alteration = alteration.unset(&field.key);
             fields.push(field);
         }
-        if let Some(field) =
-            fields.iter().find(|it| is_refused_by_protection(topic, &it.key, it.to.as_deref()))
+        if let Some(field) = fields
+            .iter()
+            .find(|it| it.from != it.to && is_refused_by_protection(topic, &it.key, it.to.as_deref()))
         {
             return Err(format!(
                 "it is protected; set {DELETION_PROTECTION} to false in an earlier run, and then change {}",
@@ -177,6 +178,8 @@ impl Planner<'_> {
     }
 
     /// Returns the settings that pruning resets to the cluster's defaults.
+    ///
+    /// A value that equals the default is among them, because a later run would otherwise reset it once the default has changed.
     fn resets(&self, topic: &TopicDescription, wanted: &DeclaredTopic) -> Vec<FieldChange> {
         if !self.prune.contains(&Prune::Settings) {
             return Vec::new();
@@ -185,13 +188,12 @@ impl Planner<'_> {
         set.filter(|key| !wanted.config.contains_key(*key) && !NEVER_RESET.contains(&key.as_str()))
             .map(|key| {
                 let default = self.cluster.defaults.get(key).map(String::as_str);
-                FieldChange::new(
+                FieldChange::reset(
                     key,
                     current_value(topic, key).map(String::as_str),
                     default_with_key_index(topic, key).or(default),
                 )
             })
-            .filter(|field| field.from != field.to)
             .collect()
     }
 }

@@ -195,8 +195,11 @@ impl Change for ProduceRecord {
             (None, Some(_)) => {
                 let found = partitioner::find(&context.client, &self.topic).await?;
                 Some(found.hash().ok_or_else(|| {
-                    partitioner::unknown_failure(&self.topic, &found)
-                        .hint("or enter the partition; a search for the key shows where its records are")
+                    partitioner::unknown_failure(
+                        &self.topic,
+                        &found,
+                        "enter the partition; a search for the key shows where its records are",
+                    )
                 })?)
             }
             _ => None,
