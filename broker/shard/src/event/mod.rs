@@ -23,7 +23,7 @@ use crate::event::refill::{RefillData, RefillRequest};
 use crate::handle::SharedPartition;
 use crate::handle::repair::RepairFrames;
 use crate::link::{Downlink, Uplink};
-use crate::request::{CopyReply, CopyRequest, ProduceRequest};
+use crate::request::{CopyReply, CopyRequest, ProduceRequest, Request};
 use crate::task::{ScrubDone, TaskDone};
 
 /// An input to a shard.
@@ -169,6 +169,21 @@ pub enum Event {
         /// Receives the result.
         done: oneshot::Sender<Closed>,
     },
+}
+
+impl From<Request> for Event {
+    fn from(request: Request) -> Event {
+        match request {
+            Request::Produce(partition, request) => Event::Produce(partition, request),
+            Request::Copy(partition, request, reply) => Event::Copy(partition, request, reply),
+            Request::Trim { partition, to } => Event::Trim { partition, to },
+            Request::DescribeProducers { partition, only, reply } => {
+                Event::DescribeProducers { partition, only, reply }
+            }
+            Request::ReadFailed { partition, error } => Event::ReadFailed { partition, error },
+            Request::Damaged { partition, what } => Event::Damaged { partition, what },
+        }
+    }
 }
 
 /// The controller's request waits until all clones of its guard are dropped.

@@ -12,12 +12,13 @@ use tokio::sync::{Notify, mpsc};
 
 use crate::event::Event;
 use crate::event::queue::EventSender;
+use crate::request::Request;
 
 /// The two queues of one shard.
 #[derive(Debug, Clone)]
 pub(crate) struct ShardSender {
     /// The queue for request handlers. It is bounded, so senders wait.
-    pub(crate) requests: mpsc::Sender<Event>,
+    pub(crate) requests: mpsc::Sender<Request>,
     /// The queue for control events. Sending to it never blocks.
     pub(crate) direct: DirectSender,
     pub(crate) light_nanos: Arc<AtomicU64>,

@@ -26,6 +26,7 @@ use crate::disk_health::{DiskHealth, WriteBlocker};
 use crate::event::queue::EventReceiver;
 use crate::event::router::DirectSender;
 use crate::event::{Event, Outgoing};
+use crate::request::Request;
 use crate::shard::Shard;
 use crate::task::Task;
 
@@ -36,7 +37,7 @@ const CLOSING_CHECK_INTERVAL: Duration = Duration::from_millis(5);
 
 /// A shard's two queues. Handlers wait for room in `requests`; `direct` never blocks.
 pub(super) struct Inbox {
-    pub(super) requests: mpsc::Receiver<Event>,
+    pub(super) requests: mpsc::Receiver<Request>,
     /// Wakes the shard's task when a request arrives in the empty queue.
     pub(super) waker: Waker,
     pub(super) direct: EventReceiver,
@@ -60,6 +61,8 @@ pub(super) struct EventLoop {
     inbox: Inbox,
     outputs: Outputs,
     clock: Arc<dyn Clock>,
+    /// The requests on their way from the queue to `events`. Only the memory outlasts a round.
+    requests: Vec<Request>,
     /// The events of the next round.
     events: Vec<Event>,
     tasks: Vec<(TopicPartition, Task)>,
@@ -137,6 +140,7 @@ impl EventLoop {
             inbox,
             outputs,
             clock,
+            requests: Vec::new(),
             events: Vec::new(),
             tasks: Vec::new(),
             write_blocker: None,
@@ -201,10 +205,10 @@ impl EventLoop {
                 self.inbox.waker.wake_by_ref();
                 break;
             }
-            match self.inbox.requests.poll_recv_many(&mut context, &mut self.events, room) {
+            match self.inbox.requests.poll_recv_many(&mut context, &mut self.requests, room) {
                 // The next sender wakes the task. If all senders are gone, only direct events can come.
                 Poll::Pending | Poll::Ready(0) => break,
-                Poll::Ready(_) => {}
+                Poll::Ready(_) => self.events.extend(self.requests.drain(..).map(Event::from)),
             }
         }
         self.inbox.direct.take_into(&mut self.events);
@@ -280,7 +284,7 @@ impl EventLoop {
         let now = self.clock.now();
         self.inbox.requests.close();
         while let Ok(request) = self.inbox.requests.try_recv() {
-            self.shard.apply(now, request, &mut Vec::new());
+            self.shard.apply(now, request.into(), &mut Vec::new());
         }
     }
 }

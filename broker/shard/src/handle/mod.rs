@@ -32,11 +32,10 @@ use tokio::time::timeout;
 
 use crate::assignment::{Assignment, Election};
 use crate::error::RequestError;
-use crate::event::Event;
 use crate::handle::repair::Holes;
 use crate::handle::survey::LastSurvey;
 use crate::request::reply::ReplyCollector;
-use crate::request::{CopyRequest, ProduceRequest};
+use crate::request::{CopyRequest, ProduceRequest, Request};
 pub use role::PartitionRole;
 use role::RoleSources;
 
@@ -139,7 +138,7 @@ pub struct SharedPartition {
     topic: ArcSwapOption<Arc<str>>,
     /// The metadata recorded the log as on disk when the partition was assigned to this process.
     pub(crate) is_held: bool,
-    queue: mpsc::Sender<Event>,
+    queue: mpsc::Sender<Request>,
     /// The assignment that the shard has applied.
     assignment: ArcSwap<Assignment>,
     /// The assignment last sent to the shard, which may not be applied yet.
@@ -256,13 +255,14 @@ impl PartitionHandle {
         })
     }
 
-    /// Queues a batch at the shard in this call, or returns a future that waits for room. The result arrives through [`ProduceRequest::reply`].
+    /// Queues a batch at the shard in this call, or returns a future that waits for room.
+    /// The result arrives through [`ProduceRequest::reply`].
     ///
     /// # Errors
     /// If the shard has stopped because the broker is shutting down.
     pub fn produce(&self, request: ProduceRequest) -> impl Future<Output = Result<(), ProduceRefused>> {
-        // The queue nearly always has room. The request then goes there in this call, and is not copied into the future first.
-        let sent = self.0.queue.try_send(Event::Produce(self.0.id, request));
+        // The queue nearly always has room, and the request is then not copied into the future first.
+        let sent = self.0.queue.try_send(Request::Produce(self.0.id, request));
         let unsent = sent.err().map(|refused| Box::pin(self.0.queue.send(refused.into_inner())));
         async {
             let Some(sending) = unsent else { return Ok(()) };
@@ -303,7 +303,7 @@ impl PartitionHandle {
         let (reply, end) = oneshot::channel();
         self.0
             .queue
-            .send(Event::Copy(self.0.id, request, reply))
+            .send(Request::Copy(self.0.id, request, reply))
             .await
             .map_err(|_| RequestError::shutting_down())?;
         end.await.map_err(|_| RequestError::shutting_down())?
@@ -318,7 +318,7 @@ impl PartitionHandle {
         let mut changes = self.changes();
         loop {
             let to = self.reader().open_transactions().first().map_or(to, |open| to.min(open.first_offset));
-            let request = Event::Trim { partition: self.0.id, to };
+            let request = Request::Trim { partition: self.0.id, to };
             self.0.queue.send(request).await.map_err(|_| RequestError::shutting_down())?;
             let is_over = |watermarks: &Watermarks| {
                 watermarks.is_closed || watermarks.log_start.min(self.log_start()) >= to
@@ -339,7 +339,7 @@ impl PartitionHandle {
         only: Option<ProducerId>,
     ) -> Result<Vec<ProducerDescription>, RequestError> {
         let (reply, producers) = oneshot::channel();
-        let request = Event::DescribeProducers { partition: self.0.id, only, reply };
+        let request = Request::DescribeProducers { partition: self.0.id, only, reply };
         self.0.queue.send(request).await.map_err(|_| RequestError::shutting_down())?;
         producers.await.map_err(|_| {
             RequestError::unavailable("this broker's replica is not open, or is damaged; try again")
@@ -410,7 +410,7 @@ impl SharedPartition {
     pub fn new(
         id: TopicPartition,
         is_held: bool,
-        queue: mpsc::Sender<Event>,
+        queue: mpsc::Sender<Request>,
         assignment: Arc<Assignment>,
         config: Arc<TopicConfig>,
     ) -> SharedPartition {
@@ -471,7 +471,7 @@ impl SharedPartition {
     /// Reports damage that a reader found to the shard.
     pub(crate) async fn report_read_error(&self, error: ReadError) {
         // A stopped shard accepts no more records anyway.
-        let _ = self.queue.send(Event::ReadFailed { partition: self.id, error }).await;
+        let _ = self.queue.send(Request::ReadFailed { partition: self.id, error }).await;
     }
 
     pub(crate) fn holes(&self) -> Arc<Holes> {
@@ -487,7 +487,7 @@ impl SharedPartition {
     /// Reports to the shard that the whole log must count as damaged.
     pub(crate) async fn report_damage(&self, what: String) {
         // A stopped shard accepts no more records anyway.
-        let _ = self.queue.send(Event::Damaged { partition: self.id, what }).await;
+        let _ = self.queue.send(Request::Damaged { partition: self.id, what }).await;
     }
 
     /// Notes that the replica is elected, and returns whether it may give up records for that. It may do so once for each unclean

@@ -14,10 +14,10 @@ use tokio::time::timeout;
 
 use crate::disk_health::DiskHealth;
 use crate::error::RequestError;
-use crate::event::Event;
 use crate::event::refill::RefillRequest;
 use crate::event::router::Router;
 use crate::handle::{PartitionHandle, PartitionState, SharedPartition, not_leader_error};
+use crate::request::Request;
 use crate::store::Store;
 
 /// The partitions, for code that serves other brokers while this one starts. Empty until the shards run.
@@ -33,7 +33,7 @@ pub struct Partitions {
     metadata: Arc<dyn Metadata>,
     broker: BrokerId,
     /// The shards' request queues, for measuring their length.
-    queues: Arc<[mpsc::Sender<Event>]>,
+    queues: Arc<[mpsc::Sender<Request>]>,
     router: Router,
     health: Arc<DiskHealth>,
     store: Store,
@@ -57,7 +57,7 @@ impl Partitions {
     pub(crate) fn new(
         metadata: Arc<dyn Metadata>,
         broker: BrokerId,
-        queues: Arc<[mpsc::Sender<Event>]>,
+        queues: Arc<[mpsc::Sender<Request>]>,
         router: Router,
         health: Arc<DiskHealth>,
         store: Store,

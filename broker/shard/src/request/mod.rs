@@ -7,17 +7,41 @@ use std::sync::Arc;
 
 use bytes::BytesMut;
 use quire_base::budget::Reservation;
-use quire_engine::producer::{ProducerOwner, UnknownProducerPolicy};
+use quire_engine::producer::{ProducerDescription, ProducerOwner, UnknownProducerPolicy};
 use quire_protocol::batch::{BatchHeader, Marker};
 use quire_protocol::condition::ConditionalAttempt;
 use quire_protocol::stream::Acks;
 use quire_protocol::transaction::TransactionNumber;
-use quire_protocol::{LeaderEpoch, Offset, Timestamp};
-use quire_storage::NewBatch;
+use quire_protocol::{LeaderEpoch, Offset, ProducerId, Timestamp, TopicPartition};
+use quire_storage::{NewBatch, ReadError};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 use crate::error::RequestError;
 use crate::request::reply::Reply;
+
+/// A request in a shard's bounded queue. The shard applies it as the event of the same name.
+#[derive(Debug)]
+pub enum Request {
+    Produce(TopicPartition, ProduceRequest),
+    Copy(TopicPartition, CopyRequest, CopyReply),
+    Trim {
+        partition: TopicPartition,
+        to: Offset,
+    },
+    DescribeProducers {
+        partition: TopicPartition,
+        only: Option<ProducerId>,
+        reply: oneshot::Sender<Vec<ProducerDescription>>,
+    },
+    ReadFailed {
+        partition: TopicPartition,
+        error: ReadError,
+    },
+    Damaged {
+        partition: TopicPartition,
+        what: String,
+    },
+}
 
 /// A request to append one batch.
 #[derive(Debug)]

@@ -362,7 +362,7 @@ async fn handle_reports_damage_to_the_shard_before_the_client() {
         what: "the checksum differs".to_owned(),
     };
     assert_eq!(handle.read_failed(error).await.code, ErrorCode::CorruptLog);
-    let Ok(Event::ReadFailed { partition, error }) = events.try_recv() else {
+    let Ok(Event::ReadFailed { partition, error }) = events.try_recv().map(Event::from) else {
         panic!("the damage is reported")
     };
     assert_eq!(partition, PARTITION);

@@ -73,7 +73,7 @@ struct Rig {
     shared: Arc<SharedPartition>,
     budget: Arc<Semaphore>,
     /// Keeps the handles' queue open. Nothing is sent through it.
-    _queue: mpsc::Receiver<Event>,
+    _queue: mpsc::Receiver<crate::request::Request>,
 }
 
 /// The client's end of a produce stream.
