@@ -444,8 +444,9 @@ impl GroupConsumerBuilder {
     /// Like [`GroupConsumerBuilder::build`], but first checks that every topic exists, and looks up the group's lag and the member's range.
     ///
     /// # Errors
-    /// As [`GroupConsumerBuilder::build`]; if a topic does not exist, with the nearest name; if the pattern is invalid; or if no
-    /// broker responds within the retry timeout. With a range, also as [`ConsumerBuilder::build`], if the range's first records were
+    /// As [`GroupConsumerBuilder::build`]; if a topic does not exist, with the nearest name; if the pattern is invalid; if there
+    /// are more than 256 topics; or if no broker responds within the retry timeout.
+    /// With a range, also as [`ConsumerBuilder::build`], if the range's first records were
     /// deleted, or if the group has committed an offset outside the range.
     ///
     /// # Panics
@@ -494,14 +495,20 @@ impl GroupConsumerBuilder {
         Coordinator::new(self.client.clone(), self.settings.group.clone())
     }
 
-    /// Checks that the topics exist and that the pattern is valid. Waits for a broker for up to `time_max`.
+    /// Checks that the pattern is valid, and that the topics exist and are not too many. Waits for a broker for up to `time_max`.
     pub(crate) async fn check_topics(&self, time_max: Duration) -> Result<(), ConsumeError> {
+        // The coordinator's refusal is retriable, so the member would try to join without end.
+        let count = Box::pin(self.subscribed_topics(time_max)).await?.len();
+        if count > limits::GROUP_TOPICS_MAX {
+            return Err(ConsumeError::InvalidSettings(format!(
+                "a member can have {} topics, and this one has {count}; divide them among several groups",
+                limits::GROUP_TOPICS_MAX
+            )));
+        }
+
         let check = || async {
             for topic in &self.settings.topics {
                 self.client.metadata().topic(topic).await?;
-            }
-            if let Some(pattern) = &self.pattern {
-                pattern.matching_topics(&self.client).await?;
             }
             Ok(())
         };

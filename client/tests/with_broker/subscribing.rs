@@ -57,6 +57,17 @@ async fn pattern_finds_topics_that_are_created_later() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_member_with_too_many_topics_does_not_start() {
+    let broker = TestBroker::start().await;
+    create_with_record(&broker, "matched").await;
+    let named = (0..256).map(|number| format!("named.{number}"));
+    let member = broker.client().consumer().group("g").topics(named).topic_pattern("matched");
+
+    let error = member.start().await.expect_err("the pattern adds one topic too many");
+    assert!(error.to_string().contains("can have 256 topics, and this one has 257"), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn pool_does_not_match_its_own_dead_letters() {
     let broker = TestBroker::start().await;
     create_with_record(&broker, "t").await;
