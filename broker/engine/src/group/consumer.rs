@@ -8,7 +8,7 @@ use super::error::Result;
 use super::heartbeat::validate_heartbeat;
 use super::records::{CurrentAssignment, Generation, MemberKind};
 use super::request::{Commit, Heartbeat, MemberRef, OffsetToCommit};
-use super::{CoordinatorError, Groups};
+use super::{CoordinatorError, GroupUpdate, Groups};
 
 impl Groups {
     /// Fences a static member whose instance id another member has taken over.
@@ -65,6 +65,23 @@ impl Groups {
         let (_, current) = self.member(group, &sender.member)?;
         self.check_principal(group, &sender.member, &sender.principal)?;
         Ok(current)
+    }
+}
+
+impl GroupUpdate<'_> {
+    /// Stores and returns whether a member has confirmed its assignment. `is_new` says whether this heartbeat has changed it.
+    ///
+    /// Every response repeats an unconfirmed assignment, because a response can be lost: librdkafka waits only for one heartbeat
+    /// interval, and then sends the same request again. The member would otherwise never revoke or read the changed partitions.
+    pub(super) fn update_confirmation(&mut self, request: &Heartbeat, is_new: bool) -> bool {
+        let group = self.groups.groups.get_mut(&self.id).expect("it has a member");
+        let current = group.current_assignment(&request.member);
+        // A new epoch needs no confirmation, because a member that has missed the response still sends its earlier epoch.
+        let is_confirmed = request.epoch != current.epoch
+            || request.owned.as_ref() == Some(&current.assigned)
+            || (!is_new && group.has_confirmed_assignment(&request.member));
+        group.set_confirmed_assignment(&request.member, is_confirmed);
+        is_confirmed
     }
 }
 

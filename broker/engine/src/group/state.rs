@@ -42,6 +42,7 @@ static NO_NATIVE_MEMBERS: NativeMembers = NativeMembers {
     subscribed: SubscribedTopics::new(),
     reads_max: Unlogged(BTreeMap::new()),
     with_own_offsets: Unlogged(BTreeSet::new()),
+    with_confirmed_assignment: Unlogged(BTreeSet::new()),
 };
 static NO_CLASSIC_MEMBERS: ClassicMembers = ClassicMembers::new();
 
@@ -121,6 +122,8 @@ pub(super) struct NativeMembers {
     reads_max: Unlogged<BTreeMap<Arc<str>, usize>>,
     /// The members whose programs store their offsets.
     with_own_offsets: Unlogged<BTreeSet<Arc<str>>>,
+    /// The members of Kafka's consumer protocol that have their current assignment if they send their current epoch.
+    with_confirmed_assignment: Unlogged<BTreeSet<Arc<str>>>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -291,6 +294,7 @@ impl Group {
                 None => {
                     native.reads_max.0.remove(member);
                     native.with_own_offsets.0.remove(member);
+                    native.with_confirmed_assignment.0.remove(member);
                     native.members.remove(member)
                 }
             };
@@ -485,6 +489,21 @@ impl Group {
     pub(super) fn mark_own_offsets(&mut self, member: &Arc<str>) {
         if let GroupKind::Native(native) | GroupKind::Mixed(native, _) = &mut self.kind {
             native.with_own_offsets.0.insert(member.clone());
+        }
+    }
+
+    pub(super) fn has_confirmed_assignment(&self, member: &str) -> bool {
+        self.native().with_confirmed_assignment.0.contains(member)
+    }
+
+    pub(super) fn set_confirmed_assignment(&mut self, member: &Arc<str>, is_confirmed: bool) {
+        if let GroupKind::Native(native) | GroupKind::Mixed(native, _) = &mut self.kind {
+            let members = &mut native.with_confirmed_assignment.0;
+            if is_confirmed {
+                members.insert(member.clone());
+            } else {
+                members.remove(member);
+            }
         }
     }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quire_engine::group::records::MemberKind;
 use quire_engine::group::request::{CommitOutcome, MemberRef, PatternMatches, Rematch};
-use quire_engine::group::{Assignor, CoordinatorError, Generation, Heartbeat, Request};
+use quire_engine::group::{Assignor, CoordinatorError, Generation, Heartbeat, Partitions, Request};
 use quire_protocol::{ErrorCode, limits};
 
 use crate::groups::rig::{
@@ -16,6 +16,11 @@ use crate::groups::transactions::{kafka_commit, send_commit, transaction};
 
 fn consumer(heartbeat: Heartbeat) -> Heartbeat {
     Heartbeat { kind: MemberKind::Consumer, ..heartbeat }
+}
+
+/// Sends a heartbeat without optional fields, and returns the assignment of its response.
+fn plain_assignment(rig: &mut Rig, member: &str, epoch: i32) -> Option<Partitions> {
+    rig.expect_heartbeat(consumer(heartbeat_request(member, epoch))).assignment
 }
 
 fn matches(source: &str, names: &[&str]) -> PatternMatches {
@@ -110,6 +115,42 @@ fn a_confirmed_assignment_is_not_repeated_with_the_next_epoch() {
     let response = rig.expect_heartbeat(confirmation.clone());
     assert_eq!((response.epoch, response.assignment), (Generation(2), None));
     assert_eq!(rig.expect_heartbeat(confirmation).assignment, owned, "the response was lost");
+}
+
+/// librdkafka repeats a heartbeat unchanged after a timeout, so the request does not show that its response was lost.
+#[test]
+fn a_revocation_or_an_added_partition_is_repeated_until_the_member_confirms_it() {
+    let mut rig = Rig::with_topics(topics(&[("a", 2)]));
+    for member in ["k", "l"] {
+        rig.join_group(consumer(join_request(member, &["a"])));
+    }
+    assert_eq!(
+        plain_assignment(&mut rig, "l", 2),
+        None,
+        "the member's epoch confirms the response to its join"
+    );
+
+    let kept = plain_assignment(&mut rig, "k", 1).expect("it must revoke");
+    assert_eq!(plain_assignment(&mut rig, "k", 1), Some(kept.clone()));
+    rig.expect_heartbeat(consumer(heartbeat_owning("k", 1, kept.clone())));
+    assert_eq!(plain_assignment(&mut rig, "k", 2), None);
+
+    let released = &partitions("a", 0..2) - &kept;
+    for _ in 0..2 {
+        assert_eq!(plain_assignment(&mut rig, "l", 2), Some(released.clone()));
+    }
+    rig.expect_heartbeat(consumer(heartbeat_owning("l", 2, released)));
+    assert_eq!(plain_assignment(&mut rig, "l", 2), None);
+}
+
+#[test]
+fn a_new_coordinator_repeats_an_assignment_until_the_member_confirms_it() {
+    let mut rig = Rig::with_topics(topics(&[("a", 2)]));
+    let (epoch, all) = rig.join_group(consumer(join_request("k", &["a"])));
+    rig.become_leader();
+    assert_eq!(plain_assignment(&mut rig, "k", epoch), Some(all.clone()));
+    rig.expect_heartbeat(consumer(heartbeat_owning("k", epoch, all)));
+    assert_eq!(plain_assignment(&mut rig, "k", epoch), None);
 }
 
 #[test]
