@@ -10,6 +10,7 @@ A member's handler waits for `handled` after each record, so this side decides w
 """
 import contextlib
 import itertools
+import os
 import subprocess
 import threading
 import time
@@ -57,10 +58,9 @@ class Service:
 
     def write(self, *words: str) -> None:
         assert self.process.stdin
-        # The audit reports a process that has ended.
+        # The audit reports a process that has ended. A buffer would keep the command, and fail again when it is closed.
         with contextlib.suppress(BrokenPipeError):
-            self.process.stdin.write(f"{' '.join(words)}\n".encode())
-            self.process.stdin.flush()
+            os.write(self.process.stdin.fileno(), f"{' '.join(words)}\n".encode())
 
     def read(self) -> None:
         assert self.process.stdout

@@ -11,7 +11,8 @@ from history.hosts import Hosts
 PARTITIONS = 3
 RECORDS_PER_PARTITION = 5
 # A library finds a new topic or partition at its next refresh of the metadata: librdkafka after five minutes, and sarama after ten.
-DISCOVERY_SECONDS_MAX = 700
+# sarama's group checks its partition counts on a second timer. If that check precedes the refresh, it takes another ten minutes.
+DISCOVERY_SECONDS_MAX = 1300
 # A consumer that waits for its topic is no member, so the brokers cannot show that it has started.
 START_SECONDS = 15
 

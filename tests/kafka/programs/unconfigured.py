@@ -6,7 +6,7 @@ from harness import installs
 from harness.processes import run
 from harness.quire import Quire
 
-RUN_SECONDS_MAX = 1800
+RUN_SECONDS_MAX = 2400
 
 
 class NoBrokers(Quire):
