@@ -11,7 +11,7 @@ from moving.standby import link
 
 from . import audit, job, schedule
 from .chores.brokers import until_success
-from .chores.topics import restore
+from .chores.topics import dismiss_trimmed_losses, restore
 from .cluster import DefaultCluster, LinkedCluster
 from .disks import SmallDiskCluster
 from .ledger import Progress
@@ -174,6 +174,6 @@ def finish_all(topics: list[Topic]) -> None:
 
 
 def finish(topic: Topic) -> None:
-    for check in (audit.check_services_continue, audit.check_replicas):
+    for check in (audit.check_services_continue, audit.check_replicas, dismiss_trimmed_losses):
         with topic.transcript.catching():
             check(topic)

@@ -101,6 +101,17 @@ def trim(topic: Topic, random: Random) -> Iterator[None]:
     yield
 
 
+def dismiss_trimmed_losses(topic: Topic) -> None:
+    """A trim can overtake a group's commits, and the status then fails. The ledger explains no other loss."""
+    for group in topic.groups:
+        losses = topic.terminal.query("group", "describe", group.name)[0]["losses"]
+        for loss in losses:
+            end = max((starts.get(loss["partition"], 0) for _, starts in topic.ledger.trims), default=0)
+            assert loss["cause"] == "deleted" and loss["to"] <= end, f"no trim explains this loss of {group.name}: {loss}"
+        if losses:
+            topic.terminal.must("group", "dismiss", group.name)
+
+
 def restore(topic: Topic, _random: Random) -> Iterator[None]:
     """A copy has the records of its restore point, and its purge leaves the original intact."""
     terminal = topic.terminal
