@@ -36,16 +36,18 @@ class Spoiler:
         yield "missed records", self.history.replace(read[0], "")
         yield "non-monotonic polls", self.history.replace(read[0], read[0] * 2)
         yield "compacted values", self.revive()
-        yield from self.ways_of_transactions(read)
+        yield from self.ways_of_transactions()
         yield from self.ways_of_groups()
         yield from self.ways_of_conditions()
 
-    def ways_of_transactions(self, read: re.Match[str]) -> Iterator[tuple[str, str]]:
+    def ways_of_transactions(self) -> Iterator[tuple[str, str]]:
         outcomes = dict(re.findall(r" end (\S+) (\w+)$", self.history, re.MULTILINE))
         sends = re.findall(rf"invoke send {topic_id('outcomes')}-\d (\S+) .*\bin (\S+)", self.history)
         sizes = Counter(txn for _, txn in sends)
         aborted = next(id for id, txn in sends if outcomes.get(txn) == "aborted")
-        yield "aborted reads", self.edit(read, r"=\S+", f"={aborted}")
+        partition = self.find(rf"invoke send (\S+) {aborted} ")[1]
+        # The read comes last, because a value that is read before its send is a phantom.
+        yield "aborted reads", f"{self.history}0 0 999 ok poll live {partition} {FAR_OFFSET}={aborted}\n"
         yield "torn transactions", self.erase(next(id for id, txn in sends if outcomes.get(txn) == "committed" and sizes[txn] > 1))
 
     def ways_of_groups(self) -> Iterator[tuple[str, str]]:
