@@ -69,19 +69,34 @@ impl Groups {
 }
 
 impl GroupUpdate<'_> {
-    /// Stores and returns whether a member has confirmed its assignment. `is_new` says whether this heartbeat has changed it.
+    /// Ends a revocation at once if the member reports none of its partitions, as Kafka does. Such a member has not applied the
+    /// assignment that added them, so it would see no change and acknowledge nothing.
+    pub(super) fn skip_needless_revocation(&mut self, request: &Heartbeat) {
+        let current = self.state().current_assignment(&request.member);
+        if !current.revoking.is_empty() && current.is_revocation_acknowledged(request.owned.as_ref(), None) {
+            self.reconcile(&request.member, true);
+        }
+    }
+
+    /// Stores and returns whether a member has confirmed its assignment. `revision` is the assignment's before this heartbeat.
     ///
     /// Every response repeats an unconfirmed assignment, because a response can be lost: librdkafka waits only for one heartbeat
     /// interval, and then sends the same request again. The member would otherwise never revoke or read the changed partitions.
-    pub(super) fn update_confirmation(&mut self, request: &Heartbeat, is_new: bool) -> bool {
-        let group = self.groups.groups.get_mut(&self.id).expect("it has a member");
-        let current = group.current_assignment(&request.member);
-        // A new epoch needs no confirmation, because a member that has missed the response still sends its earlier epoch.
+    pub(super) fn update_confirmation(&mut self, request: &Heartbeat, revision: u32) -> bool {
+        let state = self.state();
+        let current = state.current_assignment(&request.member);
+        // A new epoch needs no confirmation. A member that has missed the response sends its earlier epoch, and then gets the
+        // assignment again or is fenced.
         let is_confirmed = request.epoch != current.epoch
             || request.owned.as_ref() == Some(&current.assigned)
-            || (!is_new && group.has_confirmed_assignment(&request.member));
-        group.set_confirmed_assignment(&request.member, is_confirmed);
+            || (current.revision == revision && state.has_confirmed_assignment(&request.member));
+        self.set_confirmed_assignment(&request.member, is_confirmed);
         is_confirmed
+    }
+
+    pub(super) fn set_confirmed_assignment(&mut self, member: &Arc<str>, is_confirmed: bool) {
+        let group = self.groups.groups.get_mut(&self.id).expect("it has a member");
+        group.set_confirmed_assignment(member, is_confirmed);
     }
 }
 

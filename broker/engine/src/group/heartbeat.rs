@@ -76,7 +76,7 @@ impl Groups {
         if request.kind == MemberKind::Consumer {
             // The first step may have started a revocation, which such a member would never acknowledge.
             change.reconcile(&request.member, true);
-            change.update_confirmation(&request, true);
+            change.set_confirmed_assignment(&request.member, true);
         }
         let response = change.heartbeat_response(&request, true);
         Ok((change.finish(), response))
@@ -220,12 +220,14 @@ impl Groups {
         }
         change.reconcile(&request.member, has_revoked);
 
-        let is_new = change.state().current_assignment(&request.member).revision != revision;
-        let is_unconfirmed =
-            request.kind == MemberKind::Consumer && !change.update_confirmation(&request, is_new);
+        let mut must_repeat = false;
+        if request.kind == MemberKind::Consumer {
+            change.skip_needless_revocation(&request);
+            must_repeat = !change.update_confirmation(&request, revision);
+        }
         let after = change.state().current_assignment(&request.member);
-        let knows_assigned = (has_confirmed || (!is_new && after.epoch == request.epoch))
-            && !is_unconfirmed
+        let knows_assigned = (has_confirmed || (after.revision == revision && after.epoch == request.epoch))
+            && !must_repeat
             && request.seen.is_none_or(|seen| seen == after.revision)
             && request.owned.as_ref().is_none_or(|owned| *owned == after.assigned)
             && !request.is_full_consumer_state();

@@ -122,7 +122,7 @@ pub(super) struct NativeMembers {
     reads_max: Unlogged<BTreeMap<Arc<str>, usize>>,
     /// The members whose programs store their offsets.
     with_own_offsets: Unlogged<BTreeSet<Arc<str>>>,
-    /// The members of Kafka's consumer protocol that have their current assignment if they send their current epoch.
+    /// The members of Kafka's consumer protocol whose assignment need not be repeated while they send their current epoch.
     with_confirmed_assignment: Unlogged<BTreeSet<Arc<str>>>,
 }
 

@@ -102,12 +102,12 @@ def trim(topic: Topic, random: Random) -> Iterator[None]:
 
 
 def dismiss_trimmed_losses(topic: Topic) -> None:
-    """A trim can overtake a group's commits, and the status then fails. The ledger explains no other loss."""
+    """A trim can overtake a group's commits, and the status then fails. Any other loss fails the test."""
     for group in topic.groups:
         losses = topic.terminal.query("group", "describe", group.name)[0]["losses"]
         for loss in losses:
-            end = max((starts.get(loss["partition"], 0) for _, starts in topic.ledger.trims), default=0)
-            assert loss["cause"] == "deleted" and loss["to"] <= end, f"no trim explains this loss of {group.name}: {loss}"
+            is_trimmed = loss["cause"] == "deleted" and loss["to"] <= topic.ledger.log_starts.get(loss["partition"], 0)
+            assert is_trimmed, f"no trim explains this loss of {group.name}: {loss}"
         if losses:
             topic.terminal.must("group", "dismiss", group.name)
 

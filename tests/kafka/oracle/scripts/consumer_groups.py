@@ -73,6 +73,16 @@ def consumer_members(talk: Dialogue) -> None:
     group.delete("empty consumer group")
 
 
+def partitions_never_taken(talk: Dialogue) -> None:
+    group = ConsumerGroup(talk)
+    first = group.add(None, "a", ServerAssignor="range")["MemberEpoch"]
+    second = group.add(None, "b")["MemberEpoch"]
+    group.beat("revocation of a partition that was never taken", "a", first, [0])
+    group.beat("partition that was never taken", "b", second)
+    for member in "ab":
+        group.beat(None, member, -1)
+
+
 def consumer_offsets(talk: Dialogue) -> None:
     """Kafka's members of this protocol commit only with version 9 and later."""
     talk.versions = talk.versions | {api: max(talk.versions[api], 9) for api in ("OffsetCommit", "OffsetFetch")}
@@ -158,4 +168,4 @@ def consumer_patterns(talk: Dialogue) -> None:
     talk.record("ConsumerGroupDescribe", "pattern", {key: value for key, value in member.items() if key.startswith("Subscribed")})
 
 
-SCRIPTS = [consumer_members, consumer_offsets, static_consumers, odd_consumers, consumer_patterns]
+SCRIPTS = [consumer_members, partitions_never_taken, consumer_offsets, static_consumers, odd_consumers, consumer_patterns]

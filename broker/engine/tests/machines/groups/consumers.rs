@@ -144,6 +144,18 @@ fn a_revocation_or_an_added_partition_is_repeated_until_the_member_confirms_it()
 }
 
 #[test]
+fn a_partition_that_the_member_never_took_needs_no_revocation() {
+    let mut rig = Rig::with_topics(topics(&[("a", 2)]));
+    let (_, all) = rig.join_group(consumer(join_request("k", &["a"])));
+    rig.join_group(consumer(join_request("l", &["a"])));
+
+    let response = rig.expect_heartbeat(consumer(heartbeat_owning("k", 1, Partitions::new())));
+    assert_eq!(response.epoch, Generation(2));
+    let kept = response.assignment.expect("the member must drop an assignment that it has queued");
+    assert_eq!(plain_assignment(&mut rig, "l", 2), Some(&all - &kept));
+}
+
+#[test]
 fn a_new_coordinator_repeats_an_assignment_until_the_member_confirms_it() {
     let mut rig = Rig::with_topics(topics(&[("a", 2)]));
     let (epoch, all) = rig.join_group(consumer(join_request("k", &["a"])));
