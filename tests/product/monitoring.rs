@@ -209,6 +209,8 @@ async fn broker_failures_fire_alerts() -> Result<()> {
     operator.node(3).kill()?;
     prometheus.wait_for_result(r#"ALERTS{alertname="QuireNoController"}"#).await?;
     prometheus.wait_for_result("quire_ready == 0").await?;
-    recording.scrape_expecting(&operator, &["NoController", "BrokerNotReady"]).await?;
+    // The finding follows the loss of the controller by some seconds, and the recorded scrape stands for half an hour.
+    prometheus.wait_for_result(r#"quire_findings{check="no-quorum"} > 0"#).await?;
+    recording.scrape_expecting(&operator, &["NoController", "BrokerNotReady", "NeedsAction"]).await?;
     recording.test_rules(operator.folder.path().join("recorded.yml"))
 }
