@@ -48,7 +48,7 @@ class AssignmentRelay(Relay):
         member, rest = frame[17 : 16 + member_length], frame[16 + member_length :]
         epoch, _, has_assignment = struct.unpack_from(">iib", rest)
 
-        is_same_epoch = self.epochs.get(member) == epoch
+        is_same_epoch: bool = self.epochs.get(member) == epoch
         self.epochs[member] = epoch
         if has_assignment != 1 or self.assignments.get(member) == rest[8:]:
             return False
